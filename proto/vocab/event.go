@@ -192,6 +192,7 @@ const (
 	EventBackupsMissing       EventType = "BackupsMissing" // backups have vanished from the repository
 	EventBackupsGivenUp       EventType = "BackupsGivenUp" // an admin has accepted their loss
 	EventPruningResumed       EventType = "PruningResumed" // an admin has confirmed that another writer of the repository has ended
+	EventBackupsDeleted       EventType = "BackupsDeleted" // an admin has requested their deletion
 	EventWebhookChanged       EventType = "WebhookChanged"
 	EventPinsSet              EventType = "PinsSet"
 	EventKernelSet            EventType = "KernelSet"

@@ -79,6 +79,59 @@ func (PullPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_image_proto_rawDescGZIP(), []int{0}
 }
 
+// PullPurpose decides how long the cluster keeps a pulled image: see ImageStatus.expires.
+type PullPurpose int32
+
+const (
+	// A new image is kept until a user deletes it. An existing one stays as it is.
+	PullPurpose_PULL_PURPOSE_UNSPECIFIED PullPurpose = 0
+	// The image is kept until a user deletes it, even if a deploy has pulled it before.
+	PullPurpose_PULL_PURPOSE_KEEP PullPurpose = 1
+	// A new image expires. An existing one stays as it is.
+	PullPurpose_PULL_PURPOSE_DEPLOY PullPurpose = 2
+)
+
+// Enum value maps for PullPurpose.
+var (
+	PullPurpose_name = map[int32]string{
+		0: "PULL_PURPOSE_UNSPECIFIED",
+		1: "PULL_PURPOSE_KEEP",
+		2: "PULL_PURPOSE_DEPLOY",
+	}
+	PullPurpose_value = map[string]int32{
+		"PULL_PURPOSE_UNSPECIFIED": 0,
+		"PULL_PURPOSE_KEEP":        1,
+		"PULL_PURPOSE_DEPLOY":      2,
+	}
+)
+
+func (x PullPurpose) Enum() *PullPurpose {
+	p := new(PullPurpose)
+	*p = x
+	return p
+}
+
+func (x PullPurpose) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PullPurpose) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_image_proto_enumTypes[1].Descriptor()
+}
+
+func (PullPurpose) Type() protoreflect.EnumType {
+	return &file_blixard_v1_image_proto_enumTypes[1]
+}
+
+func (x PullPurpose) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PullPurpose.Descriptor instead.
+func (PullPurpose) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{1}
+}
+
 // Image is a file that VMs boot from. Its content never changes.
 type Image struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -250,7 +303,7 @@ func (x *ImageSpec) GetContainer() *ContainerConfig {
 // ContainerConfig is the configuration of a container image.
 type ContainerConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Names of the image, such as nginx:1.29. Images with a name are kept.
+	// Names of the image, such as nginx:1.29. Images with a name are kept, but see ImageStatus.expires.
 	References []string `protobuf:"bytes,1,rep,name=references,proto3" json:"references,omitempty"`
 	// The SHA-256 of the manifest for the architecture. Empty: the image was imported.
 	ManifestDigest string `protobuf:"bytes,2,opt,name=manifest_digest,json=manifestDigest,proto3" json:"manifest_digest,omitempty"`
@@ -403,7 +456,9 @@ type ImageStatus struct {
 	Vms []string `protobuf:"bytes,3,rep,name=vms,proto3" json:"vms,omitempty"`
 	// Blixard has created the file to run container images, such as a part of a guest kernel. Lists for people leave it out.
 	// Only GetImage and ListImages set it.
-	Internal      bool `protobuf:"varint,4,opt,name=internal,proto3" json:"internal,omitempty"`
+	Internal bool `protobuf:"varint,4,opt,name=internal,proto3" json:"internal,omitempty"`
+	// Only deploys have named the image, so it is deleted once it has been unused for Settings.image_retention.
+	Expires       bool `protobuf:"varint,5,opt,name=expires,proto3" json:"expires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +517,13 @@ func (x *ImageStatus) GetVms() []string {
 func (x *ImageStatus) GetInternal() bool {
 	if x != nil {
 		return x.Internal
+	}
+	return false
+}
+
+func (x *ImageStatus) GetExpires() bool {
+	if x != nil {
+		return x.Expires
 	}
 	return false
 }
@@ -818,7 +880,9 @@ type NameImageRequest struct {
 	// Empty: remove the name.
 	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	// In place of name: one more name of a container image, such as app:2. Another image loses it.
-	Reference     string `protobuf:"bytes,41,opt,name=reference,proto3" json:"reference,omitempty"`
+	Reference string `protobuf:"bytes,41,opt,name=reference,proto3" json:"reference,omitempty"`
+	// A deploy gives the image this reference, which does not keep it: see ImageStatus.expires.
+	ForDeploy     bool `protobuf:"varint,42,opt,name=for_deploy,json=forDeploy,proto3" json:"for_deploy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -886,6 +950,13 @@ func (x *NameImageRequest) GetReference() string {
 		return x.Reference
 	}
 	return ""
+}
+
+func (x *NameImageRequest) GetForDeploy() bool {
+	if x != nil {
+		return x.ForDeploy
+	}
+	return false
 }
 
 type DownloadImageRequest struct {
@@ -993,7 +1064,8 @@ type PullImageRequest struct {
 	Reference string     `protobuf:"bytes,1,opt,name=reference,proto3" json:"reference,omitempty"`
 	Policy    PullPolicy `protobuf:"varint,2,opt,name=policy,proto3,enum=blixard.v1.PullPolicy" json:"policy,omitempty"`
 	// A bearer token for the repository. It is not stored.
-	Token         string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	Token         string      `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	Purpose       PullPurpose `protobuf:"varint,4,opt,name=purpose,proto3,enum=blixard.v1.PullPurpose" json:"purpose,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1047,6 +1119,13 @@ func (x *PullImageRequest) GetToken() string {
 		return x.Token
 	}
 	return ""
+}
+
+func (x *PullImageRequest) GetPurpose() PullPurpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return PullPurpose_PULL_PURPOSE_UNSPECIFIED
 }
 
 type PullImageResponse struct {
@@ -1208,7 +1287,9 @@ func (*ImportImageRequest_Data) isImportImageRequest_Part() {}
 type ImportImageHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the image (default: the names in the archive). Only for an archive with one image.
-	Reference     string `protobuf:"bytes,1,opt,name=reference,proto3" json:"reference,omitempty"`
+	Reference string `protobuf:"bytes,1,opt,name=reference,proto3" json:"reference,omitempty"`
+	// A deploy has built or downloaded the image, so its name does not keep it: see ImageStatus.expires.
+	ForDeploy     bool `protobuf:"varint,2,opt,name=for_deploy,json=forDeploy,proto3" json:"for_deploy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1248,6 +1329,13 @@ func (x *ImportImageHeader) GetReference() string {
 		return x.Reference
 	}
 	return ""
+}
+
+func (x *ImportImageHeader) GetForDeploy() bool {
+	if x != nil {
+		return x.ForDeploy
+	}
+	return false
 }
 
 type ImportImageResponse struct {
@@ -1763,12 +1851,13 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\rexposed_ports\x18) \x03(\tR\fexposedPorts\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"n\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x01\n" +
 	"\vImageStatus\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\tR\x05nodes\x12\x1b\n" +
 	"\tuse_count\x18\x02 \x01(\rR\buseCount\x12\x10\n" +
 	"\x03vms\x18\x03 \x03(\tR\x03vms\x12\x1a\n" +
-	"\binternal\x18\x04 \x01(\bR\binternal\";\n" +
+	"\binternal\x18\x04 \x01(\bR\binternal\x12\x18\n" +
+	"\aexpires\x18\x05 \x01(\bR\aexpires\";\n" +
 	"\x0fGetImageRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xe3\x01\n" +
@@ -1794,23 +1883,26 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x129\n" +
-	"\tcontainer\x18\x04 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\x91\x01\n" +
+	"\tcontainer\x18\x04 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\xb0\x01\n" +
 	"\x10NameImageRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x1c\n" +
-	"\treference\x18) \x01(\tR\treference\"B\n" +
+	"\treference\x18) \x01(\tR\treference\x12\x1d\n" +
+	"\n" +
+	"for_deploy\x18* \x01(\bR\tforDeploy\"B\n" +
 	"\x14DownloadImageRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\"+\n" +
 	"\x15DownloadImageResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"v\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\xa9\x01\n" +
 	"\x10PullImageRequest\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12.\n" +
 	"\x06policy\x18\x02 \x01(\x0e2\x16.blixard.v1.PullPolicyR\x06policy\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\tR\x05token\"\x96\x01\n" +
+	"\x05token\x18\x03 \x01(\tR\x05token\x121\n" +
+	"\apurpose\x18\x04 \x01(\x0e2\x17.blixard.v1.PullPurposeR\apurpose\"\x96\x01\n" +
 	"\x11PullImageResponse\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x1d\n" +
 	"\n" +
@@ -1821,9 +1913,11 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x12ImportImageRequest\x127\n" +
 	"\x06header\x18\x01 \x01(\v2\x1d.blixard.v1.ImportImageHeaderH\x00R\x06header\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
-	"\x04part\"1\n" +
+	"\x04part\"P\n" +
 	"\x11ImportImageHeader\x12\x1c\n" +
-	"\treference\x18\x01 \x01(\tR\treference\"@\n" +
+	"\treference\x18\x01 \x01(\tR\treference\x12\x1d\n" +
+	"\n" +
+	"for_deploy\x18\x02 \x01(\bR\tforDeploy\"@\n" +
 	"\x13ImportImageResponse\x12)\n" +
 	"\x06images\x18\x01 \x03(\v2\x11.blixard.v1.ImageR\x06images\"u\n" +
 	"\x12DeleteImageRequest\x12\x1d\n" +
@@ -1862,7 +1956,11 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x17PULL_POLICY_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13PULL_POLICY_MISSING\x10\x01\x12\x16\n" +
 	"\x12PULL_POLICY_ALWAYS\x10\x02\x12\x15\n" +
-	"\x11PULL_POLICY_NEVER\x10\x032\xcc\x06\n" +
+	"\x11PULL_POLICY_NEVER\x10\x03*[\n" +
+	"\vPullPurpose\x12\x1c\n" +
+	"\x18PULL_PURPOSE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11PULL_PURPOSE_KEEP\x10\x01\x12\x17\n" +
+	"\x13PULL_PURPOSE_DEPLOY\x10\x022\xcc\x06\n" +
 	"\fImageService\x12?\n" +
 	"\bGetImage\x12\x1b.blixard.v1.GetImageRequest\x1a\x11.blixard.v1.Image\"\x03\x90\x02\x01\x12P\n" +
 	"\n" +
@@ -1889,91 +1987,93 @@ func file_blixard_v1_image_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_image_proto_rawDescData
 }
 
-var file_blixard_v1_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_blixard_v1_image_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_blixard_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_blixard_v1_image_proto_goTypes = []any{
 	(PullPolicy)(0),               // 0: blixard.v1.PullPolicy
-	(*Image)(nil),                 // 1: blixard.v1.Image
-	(*ImageSpec)(nil),             // 2: blixard.v1.ImageSpec
-	(*ContainerConfig)(nil),       // 3: blixard.v1.ContainerConfig
-	(*ImageStatus)(nil),           // 4: blixard.v1.ImageStatus
-	(*GetImageRequest)(nil),       // 5: blixard.v1.GetImageRequest
-	(*ListImagesRequest)(nil),     // 6: blixard.v1.ListImagesRequest
-	(*ListImagesResponse)(nil),    // 7: blixard.v1.ListImagesResponse
-	(*UploadImageRequest)(nil),    // 8: blixard.v1.UploadImageRequest
-	(*UploadImageHeader)(nil),     // 9: blixard.v1.UploadImageHeader
-	(*NameImageRequest)(nil),      // 10: blixard.v1.NameImageRequest
-	(*DownloadImageRequest)(nil),  // 11: blixard.v1.DownloadImageRequest
-	(*DownloadImageResponse)(nil), // 12: blixard.v1.DownloadImageResponse
-	(*PullImageRequest)(nil),      // 13: blixard.v1.PullImageRequest
-	(*PullImageResponse)(nil),     // 14: blixard.v1.PullImageResponse
-	(*ImportImageRequest)(nil),    // 15: blixard.v1.ImportImageRequest
-	(*ImportImageHeader)(nil),     // 16: blixard.v1.ImportImageHeader
-	(*ImportImageResponse)(nil),   // 17: blixard.v1.ImportImageResponse
-	(*DeleteImageRequest)(nil),    // 18: blixard.v1.DeleteImageRequest
-	(*GuestKernel)(nil),           // 19: blixard.v1.GuestKernel
-	(*ListKernelsRequest)(nil),    // 20: blixard.v1.ListKernelsRequest
-	(*ListKernelsResponse)(nil),   // 21: blixard.v1.ListKernelsResponse
-	(*SetKernelRequest)(nil),      // 22: blixard.v1.SetKernelRequest
-	(*PrefetchImageRequest)(nil),  // 23: blixard.v1.PrefetchImageRequest
-	(*PrefetchImageResponse)(nil), // 24: blixard.v1.PrefetchImageResponse
-	nil,                           // 25: blixard.v1.Image.LabelsEntry
-	nil,                           // 26: blixard.v1.Image.AnnotationsEntry
-	nil,                           // 27: blixard.v1.ContainerConfig.EnvEntry
-	nil,                           // 28: blixard.v1.ListImagesRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
-	(*Health)(nil),                // 30: blixard.v1.Health
-	(*ImageRef)(nil),              // 31: blixard.v1.ImageRef
+	(PullPurpose)(0),              // 1: blixard.v1.PullPurpose
+	(*Image)(nil),                 // 2: blixard.v1.Image
+	(*ImageSpec)(nil),             // 3: blixard.v1.ImageSpec
+	(*ContainerConfig)(nil),       // 4: blixard.v1.ContainerConfig
+	(*ImageStatus)(nil),           // 5: blixard.v1.ImageStatus
+	(*GetImageRequest)(nil),       // 6: blixard.v1.GetImageRequest
+	(*ListImagesRequest)(nil),     // 7: blixard.v1.ListImagesRequest
+	(*ListImagesResponse)(nil),    // 8: blixard.v1.ListImagesResponse
+	(*UploadImageRequest)(nil),    // 9: blixard.v1.UploadImageRequest
+	(*UploadImageHeader)(nil),     // 10: blixard.v1.UploadImageHeader
+	(*NameImageRequest)(nil),      // 11: blixard.v1.NameImageRequest
+	(*DownloadImageRequest)(nil),  // 12: blixard.v1.DownloadImageRequest
+	(*DownloadImageResponse)(nil), // 13: blixard.v1.DownloadImageResponse
+	(*PullImageRequest)(nil),      // 14: blixard.v1.PullImageRequest
+	(*PullImageResponse)(nil),     // 15: blixard.v1.PullImageResponse
+	(*ImportImageRequest)(nil),    // 16: blixard.v1.ImportImageRequest
+	(*ImportImageHeader)(nil),     // 17: blixard.v1.ImportImageHeader
+	(*ImportImageResponse)(nil),   // 18: blixard.v1.ImportImageResponse
+	(*DeleteImageRequest)(nil),    // 19: blixard.v1.DeleteImageRequest
+	(*GuestKernel)(nil),           // 20: blixard.v1.GuestKernel
+	(*ListKernelsRequest)(nil),    // 21: blixard.v1.ListKernelsRequest
+	(*ListKernelsResponse)(nil),   // 22: blixard.v1.ListKernelsResponse
+	(*SetKernelRequest)(nil),      // 23: blixard.v1.SetKernelRequest
+	(*PrefetchImageRequest)(nil),  // 24: blixard.v1.PrefetchImageRequest
+	(*PrefetchImageResponse)(nil), // 25: blixard.v1.PrefetchImageResponse
+	nil,                           // 26: blixard.v1.Image.LabelsEntry
+	nil,                           // 27: blixard.v1.Image.AnnotationsEntry
+	nil,                           // 28: blixard.v1.ContainerConfig.EnvEntry
+	nil,                           // 29: blixard.v1.ListImagesRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*Health)(nil),                // 31: blixard.v1.Health
+	(*ImageRef)(nil),              // 32: blixard.v1.ImageRef
 }
 var file_blixard_v1_image_proto_depIdxs = []int32{
-	25, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
-	26, // 1: blixard.v1.Image.annotations:type_name -> blixard.v1.Image.AnnotationsEntry
-	29, // 2: blixard.v1.Image.create_time:type_name -> google.protobuf.Timestamp
-	2,  // 3: blixard.v1.Image.spec:type_name -> blixard.v1.ImageSpec
-	4,  // 4: blixard.v1.Image.status:type_name -> blixard.v1.ImageStatus
-	3,  // 5: blixard.v1.ImageSpec.container:type_name -> blixard.v1.ContainerConfig
-	27, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
-	30, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
-	28, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
-	1,  // 9: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
-	9,  // 10: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
-	3,  // 11: blixard.v1.UploadImageHeader.container:type_name -> blixard.v1.ContainerConfig
+	26, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
+	27, // 1: blixard.v1.Image.annotations:type_name -> blixard.v1.Image.AnnotationsEntry
+	30, // 2: blixard.v1.Image.create_time:type_name -> google.protobuf.Timestamp
+	3,  // 3: blixard.v1.Image.spec:type_name -> blixard.v1.ImageSpec
+	5,  // 4: blixard.v1.Image.status:type_name -> blixard.v1.ImageStatus
+	4,  // 5: blixard.v1.ImageSpec.container:type_name -> blixard.v1.ContainerConfig
+	28, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
+	31, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
+	29, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
+	2,  // 9: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
+	10, // 10: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
+	4,  // 11: blixard.v1.UploadImageHeader.container:type_name -> blixard.v1.ContainerConfig
 	0,  // 12: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
-	1,  // 13: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
-	16, // 14: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
-	1,  // 15: blixard.v1.ImportImageResponse.images:type_name -> blixard.v1.Image
-	31, // 16: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
-	31, // 17: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
-	31, // 18: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
-	29, // 19: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
-	19, // 20: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
-	5,  // 21: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
-	6,  // 22: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
-	8,  // 23: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
-	10, // 24: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
-	11, // 25: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
-	13, // 26: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
-	15, // 27: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
-	23, // 28: blixard.v1.ImageService.PrefetchImage:input_type -> blixard.v1.PrefetchImageRequest
-	18, // 29: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
-	20, // 30: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
-	22, // 31: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
-	1,  // 32: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
-	7,  // 33: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
-	1,  // 34: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
-	1,  // 35: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
-	12, // 36: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
-	14, // 37: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
-	17, // 38: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.ImportImageResponse
-	24, // 39: blixard.v1.ImageService.PrefetchImage:output_type -> blixard.v1.PrefetchImageResponse
-	1,  // 40: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
-	21, // 41: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
-	19, // 42: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
-	32, // [32:43] is the sub-list for method output_type
-	21, // [21:32] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	1,  // 13: blixard.v1.PullImageRequest.purpose:type_name -> blixard.v1.PullPurpose
+	2,  // 14: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
+	17, // 15: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
+	2,  // 16: blixard.v1.ImportImageResponse.images:type_name -> blixard.v1.Image
+	32, // 17: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	32, // 18: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	32, // 19: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
+	30, // 20: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	20, // 21: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
+	6,  // 22: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
+	7,  // 23: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
+	9,  // 24: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
+	11, // 25: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
+	12, // 26: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
+	14, // 27: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
+	16, // 28: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
+	24, // 29: blixard.v1.ImageService.PrefetchImage:input_type -> blixard.v1.PrefetchImageRequest
+	19, // 30: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
+	21, // 31: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
+	23, // 32: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
+	2,  // 33: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
+	8,  // 34: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
+	2,  // 35: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
+	2,  // 36: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
+	13, // 37: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
+	15, // 38: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
+	18, // 39: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.ImportImageResponse
+	25, // 40: blixard.v1.ImageService.PrefetchImage:output_type -> blixard.v1.PrefetchImageResponse
+	2,  // 41: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
+	22, // 42: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
+	20, // 43: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
+	33, // [33:44] is the sub-list for method output_type
+	22, // [22:33] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_image_proto_init() }
@@ -1995,7 +2095,7 @@ func file_blixard_v1_image_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_image_proto_rawDesc), len(file_blixard_v1_image_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,

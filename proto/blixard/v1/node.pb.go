@@ -3036,7 +3036,7 @@ var File_blixard_v1_node_proto protoreflect.FileDescriptor
 const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/node.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
+	"blixard.v1\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x124\n" +
@@ -3314,7 +3314,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
 	"\x14LOSS_OUTCOME_STOPPED\x10\x06\x12\x1a\n" +
-	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\x8d\b\n" +
+	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xe5\b\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -3332,6 +3332,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"DemoteNode\x12\x1d.blixard.v1.DemoteNodeRequest\x1a\x10.blixard.v1.Node\x12P\n" +
 	"\vProfileNode\x12\x1e.blixard.v1.ProfileNodeRequest\x1a\x1f.blixard.v1.ProfileNodeResponse0\x01\x12V\n" +
+	"\fMeasureSpace\x12\x1f.blixard.v1.MeasureSpaceRequest\x1a .blixard.v1.MeasureSpaceResponse\"\x03\x90\x02\x01\x12V\n" +
 	"\x10ReadStatsHistory\x12#.blixard.v1.ReadStatsHistoryRequest\x1a\x18.blixard.v1.StatsHistory\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -3398,6 +3399,8 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*MemoryExcess)(nil),               // 46: blixard.v1.MemoryExcess
 	(*durationpb.Duration)(nil),        // 47: google.protobuf.Duration
 	(*HostTie)(nil),                    // 48: blixard.v1.HostTie
+	(*MeasureSpaceRequest)(nil),        // 49: blixard.v1.MeasureSpaceRequest
+	(*MeasureSpaceResponse)(nil),       // 50: blixard.v1.MeasureSpaceResponse
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
 	38, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
@@ -3454,23 +3457,25 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	23, // 51: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
 	24, // 52: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
 	33, // 53: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
-	35, // 54: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
-	4,  // 55: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	17, // 56: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 57: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 58: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 59: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 60: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
-	4,  // 61: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	26, // 62: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	28, // 63: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 64: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 65: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 66: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	34, // 67: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	36, // 68: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
-	55, // [55:69] is the sub-list for method output_type
-	41, // [41:55] is the sub-list for method input_type
+	49, // 54: blixard.v1.NodeService.MeasureSpace:input_type -> blixard.v1.MeasureSpaceRequest
+	35, // 55: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
+	4,  // 56: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	17, // 57: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 58: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 59: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 60: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 61: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
+	4,  // 62: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	26, // 63: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	28, // 64: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 65: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 66: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 67: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	34, // 68: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	50, // 69: blixard.v1.NodeService.MeasureSpace:output_type -> blixard.v1.MeasureSpaceResponse
+	36, // 70: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
+	56, // [56:71] is the sub-list for method output_type
+	41, // [41:56] is the sub-list for method input_type
 	41, // [41:41] is the sub-list for extension type_name
 	41, // [41:41] is the sub-list for extension extendee
 	0,  // [0:41] is the sub-list for field type_name
@@ -3481,6 +3486,7 @@ func file_blixard_v1_node_proto_init() {
 	if File_blixard_v1_node_proto != nil {
 		return
 	}
+	file_blixard_v1_space_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_vm_proto_init()
 	type x struct{}

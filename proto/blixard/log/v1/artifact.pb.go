@@ -167,10 +167,12 @@ func (x *ArtifactRecord) GetContainer() *ContainerConfig {
 type ContainerConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Names that VMs can use, such as nginx:1.29, in order. Each belongs to one image. An
-	// image with one of them is kept.
+	// image with one of them is kept, unless all are in deployed_references.
 	References []string `protobuf:"bytes,1,rep,name=references,proto3" json:"references,omitempty"`
 	// Those of the references whose content a user without the right deploy has chosen, by an import, an upload or a tag.
 	UnverifiedReferences []string `protobuf:"bytes,11,rep,name=unverified_references,json=unverifiedReferences,proto3" json:"unverified_references,omitempty"`
+	// Those of the references that only deploys have given to this image. They keep it only for Settings.image_retention_ms.
+	DeployedReferences []string `protobuf:"bytes,12,rep,name=deployed_references,json=deployedReferences,proto3" json:"deployed_references,omitempty"`
 	// SHA-256 of the manifest that the registry has for the platform; empty: it came as a file.
 	ManifestDigest string `protobuf:"bytes,2,opt,name=manifest_digest,json=manifestDigest,proto3" json:"manifest_digest,omitempty"`
 	// As Go names it: amd64.
@@ -231,6 +233,13 @@ func (x *ContainerConfig) GetReferences() []string {
 func (x *ContainerConfig) GetUnverifiedReferences() []string {
 	if x != nil {
 		return x.UnverifiedReferences
+	}
+	return nil
+}
+
+func (x *ContainerConfig) GetDeployedReferences() []string {
+	if x != nil {
+		return x.DeployedReferences
 	}
 	return nil
 }
@@ -450,12 +459,13 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x1e\n" +
 	"\n" +
 	"disk_bytes\x18\xdc\x01 \x01(\x04R\tdiskBytes\x12>\n" +
-	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xa4\x04\n" +
+	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xd5\x04\n" +
 	"\x0fContainerConfig\x12\x1e\n" +
 	"\n" +
 	"references\x18\x01 \x03(\tR\n" +
 	"references\x123\n" +
-	"\x15unverified_references\x18\v \x03(\tR\x14unverifiedReferences\x12'\n" +
+	"\x15unverified_references\x18\v \x03(\tR\x14unverifiedReferences\x12/\n" +
+	"\x13deployed_references\x18\f \x03(\tR\x12deployedReferences\x12'\n" +
 	"\x0fmanifest_digest\x18\x02 \x01(\tR\x0emanifestDigest\x12\"\n" +
 	"\farchitecture\x18\x03 \x01(\tR\farchitecture\x12\x1e\n" +
 	"\n" +

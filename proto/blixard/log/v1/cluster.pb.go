@@ -148,6 +148,8 @@ type Settings struct {
 	// How long hosts keep a disk that a user has deleted, and one whose deletion the cluster has inferred, in milliseconds.
 	TrashRequestedMs uint32 `protobuf:"varint,450,opt,name=trash_requested_ms,json=trashRequestedMs,proto3" json:"trash_requested_ms,omitempty"`
 	TrashInferredMs  uint32 `protobuf:"varint,451,opt,name=trash_inferred_ms,json=trashInferredMs,proto3" json:"trash_inferred_ms,omitempty"`
+	// How long an image of a deploy is kept after its last use, in milliseconds of logged time.
+	ImageRetentionMs uint32 `protobuf:"varint,460,opt,name=image_retention_ms,json=imageRetentionMs,proto3" json:"image_retention_ms,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -311,6 +313,13 @@ func (x *Settings) GetTrashRequestedMs() uint32 {
 func (x *Settings) GetTrashInferredMs() uint32 {
 	if x != nil {
 		return x.TrashInferredMs
+	}
+	return 0
+}
+
+func (x *Settings) GetImageRetentionMs() uint32 {
+	if x != nil {
+		return x.ImageRetentionMs
 	}
 	return 0
 }
@@ -1084,7 +1093,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\x91\x06\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xc0\x06\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -1105,7 +1114,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x12verify_interval_ms\x18\xff\x02 \x01(\rR\x10verifyIntervalMs\x12+\n" +
 	"\x11server_absence_ms\x18\xb8\x03 \x01(\rR\x0fserverAbsenceMs\x12-\n" +
 	"\x12trash_requested_ms\x18\xc2\x03 \x01(\rR\x10trashRequestedMs\x12+\n" +
-	"\x11trash_inferred_ms\x18\xc3\x03 \x01(\rR\x0ftrashInferredMsB\f\n" +
+	"\x11trash_inferred_ms\x18\xc3\x03 \x01(\rR\x0ftrashInferredMs\x12-\n" +
+	"\x12image_retention_ms\x18\xcc\x03 \x01(\rR\x10imageRetentionMsB\f\n" +
 	"\n" +
 	"_block_lan\"T\n" +
 	"\x15CheckAdmissionRequest\x12\x18\n" +

@@ -54,6 +54,9 @@ const (
 	// BackupServiceListBackupsProcedure is the fully-qualified name of the BackupService's ListBackups
 	// RPC.
 	BackupServiceListBackupsProcedure = "/blixard.v1.BackupService/ListBackups"
+	// BackupServiceDeleteBackupsProcedure is the fully-qualified name of the BackupService's
+	// DeleteBackups RPC.
+	BackupServiceDeleteBackupsProcedure = "/blixard.v1.BackupService/DeleteBackups"
 	// BackupServiceGetRecoverySheetProcedure is the fully-qualified name of the BackupService's
 	// GetRecoverySheet RPC.
 	BackupServiceGetRecoverySheetProcedure = "/blixard.v1.BackupService/GetRecoverySheet"
@@ -78,6 +81,9 @@ type BackupServiceClient interface {
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
 	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
+	// DeleteBackups deletes backups whatever the retention is, and frees their space. It first waits for the backups that are
+	// under way. The last message has the result. FAILED_PRECONDITION: the repository refuses deletions, or may not be pruned now.
+	DeleteBackups(context.Context, *v1.DeleteBackupsRequest) (*connect.ServerStreamForClient[v1.DeleteBackupsResponse], error)
 	// GetRecoverySheet returns all that opens the repository. Only admins may call it.
 	GetRecoverySheet(context.Context, *v1.GetRecoverySheetRequest) (*v1.RecoverySheet, error)
 }
@@ -137,6 +143,12 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		deleteBackups: connect.NewClient[v1.DeleteBackupsRequest, v1.DeleteBackupsResponse](
+			httpClient,
+			baseURL+BackupServiceDeleteBackupsProcedure,
+			connect.WithSchema(backupServiceMethods.ByName("DeleteBackups")),
+			connect.WithClientOptions(opts...),
+		),
 		getRecoverySheet: connect.NewClient[v1.GetRecoverySheetRequest, v1.RecoverySheet](
 			httpClient,
 			baseURL+BackupServiceGetRecoverySheetProcedure,
@@ -155,6 +167,7 @@ type backupServiceClient struct {
 	resumePruning    *connect.Client[v1.ResumePruningRequest, v1.BackupStatus]
 	getBackupStatus  *connect.Client[v1.GetBackupStatusRequest, v1.BackupStatus]
 	listBackups      *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
+	deleteBackups    *connect.Client[v1.DeleteBackupsRequest, v1.DeleteBackupsResponse]
 	getRecoverySheet *connect.Client[v1.GetRecoverySheetRequest, v1.RecoverySheet]
 }
 
@@ -221,6 +234,11 @@ func (c *backupServiceClient) ListBackups(ctx context.Context, req *v1.ListBacku
 	return nil, err
 }
 
+// DeleteBackups calls blixard.v1.BackupService.DeleteBackups.
+func (c *backupServiceClient) DeleteBackups(ctx context.Context, req *v1.DeleteBackupsRequest) (*connect.ServerStreamForClient[v1.DeleteBackupsResponse], error) {
+	return c.deleteBackups.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // GetRecoverySheet calls blixard.v1.BackupService.GetRecoverySheet.
 func (c *backupServiceClient) GetRecoverySheet(ctx context.Context, req *v1.GetRecoverySheetRequest) (*v1.RecoverySheet, error) {
 	response, err := c.getRecoverySheet.CallUnary(ctx, connect.NewRequest(req))
@@ -249,6 +267,9 @@ type BackupServiceHandler interface {
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
 	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
+	// DeleteBackups deletes backups whatever the retention is, and frees their space. It first waits for the backups that are
+	// under way. The last message has the result. FAILED_PRECONDITION: the repository refuses deletions, or may not be pruned now.
+	DeleteBackups(context.Context, *v1.DeleteBackupsRequest, *connect.ServerStream[v1.DeleteBackupsResponse]) error
 	// GetRecoverySheet returns all that opens the repository. Only admins may call it.
 	GetRecoverySheet(context.Context, *v1.GetRecoverySheetRequest) (*v1.RecoverySheet, error)
 }
@@ -304,6 +325,12 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupServiceDeleteBackupsHandler := connect.NewServerStreamHandlerSimple(
+		BackupServiceDeleteBackupsProcedure,
+		svc.DeleteBackups,
+		connect.WithSchema(backupServiceMethods.ByName("DeleteBackups")),
+		connect.WithHandlerOptions(opts...),
+	)
 	backupServiceGetRecoverySheetHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetRecoverySheetProcedure,
 		svc.GetRecoverySheet,
@@ -326,6 +353,8 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceGetBackupStatusHandler.ServeHTTP(w, r)
 		case BackupServiceListBackupsProcedure:
 			backupServiceListBackupsHandler.ServeHTTP(w, r)
+		case BackupServiceDeleteBackupsProcedure:
+			backupServiceDeleteBackupsHandler.ServeHTTP(w, r)
 		case BackupServiceGetRecoverySheetProcedure:
 			backupServiceGetRecoverySheetHandler.ServeHTTP(w, r)
 		default:
@@ -363,6 +392,10 @@ func (UnimplementedBackupServiceHandler) GetBackupStatus(context.Context, *v1.Ge
 
 func (UnimplementedBackupServiceHandler) ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.ListBackups is not implemented"))
+}
+
+func (UnimplementedBackupServiceHandler) DeleteBackups(context.Context, *v1.DeleteBackupsRequest, *connect.ServerStream[v1.DeleteBackupsResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.DeleteBackups is not implemented"))
 }
 
 func (UnimplementedBackupServiceHandler) GetRecoverySheet(context.Context, *v1.GetRecoverySheetRequest) (*v1.RecoverySheet, error) {

@@ -64,6 +64,9 @@ const (
 	NodeServiceDemoteNodeProcedure = "/blixard.v1.NodeService/DemoteNode"
 	// NodeServiceProfileNodeProcedure is the fully-qualified name of the NodeService's ProfileNode RPC.
 	NodeServiceProfileNodeProcedure = "/blixard.v1.NodeService/ProfileNode"
+	// NodeServiceMeasureSpaceProcedure is the fully-qualified name of the NodeService's MeasureSpace
+	// RPC.
+	NodeServiceMeasureSpaceProcedure = "/blixard.v1.NodeService/MeasureSpace"
 	// NodeServiceReadStatsHistoryProcedure is the fully-qualified name of the NodeService's
 	// ReadStatsHistory RPC.
 	NodeServiceReadStatsHistoryProcedure = "/blixard.v1.NodeService/ReadStatsHistory"
@@ -106,6 +109,8 @@ type NodeServiceClient interface {
 	// ProfileNode streams a profile of a node's daemon, for 'go tool pprof'. Only admins may call it.
 	// FAILED_PRECONDITION: the node is recording another profile.
 	ProfileNode(context.Context, *v1.ProfileNodeRequest) (*connect.ServerStreamForClient[v1.ProfileNodeResponse], error)
+	// MeasureSpace returns what uses the disks of the nodes. A node that does not respond is listed with that problem.
+	MeasureSpace(context.Context, *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error)
 	// ReadStatsHistory returns what a node or a VM has used in the last hour. The error is UNAVAILABLE if the node does not respond.
 	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error)
 }
@@ -203,6 +208,13 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(nodeServiceMethods.ByName("ProfileNode")),
 			connect.WithClientOptions(opts...),
 		),
+		measureSpace: connect.NewClient[v1.MeasureSpaceRequest, v1.MeasureSpaceResponse](
+			httpClient,
+			baseURL+NodeServiceMeasureSpaceProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("MeasureSpace")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		readStatsHistory: connect.NewClient[v1.ReadStatsHistoryRequest, v1.StatsHistory](
 			httpClient,
 			baseURL+NodeServiceReadStatsHistoryProcedure,
@@ -228,6 +240,7 @@ type nodeServiceClient struct {
 	promoteNode         *connect.Client[v1.PromoteNodeRequest, v1.Node]
 	demoteNode          *connect.Client[v1.DemoteNodeRequest, v1.Node]
 	profileNode         *connect.Client[v1.ProfileNodeRequest, v1.ProfileNodeResponse]
+	measureSpace        *connect.Client[v1.MeasureSpaceRequest, v1.MeasureSpaceResponse]
 	readStatsHistory    *connect.Client[v1.ReadStatsHistoryRequest, v1.StatsHistory]
 }
 
@@ -344,6 +357,15 @@ func (c *nodeServiceClient) ProfileNode(ctx context.Context, req *v1.ProfileNode
 	return c.profileNode.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// MeasureSpace calls blixard.v1.NodeService.MeasureSpace.
+func (c *nodeServiceClient) MeasureSpace(ctx context.Context, req *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error) {
+	response, err := c.measureSpace.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ReadStatsHistory calls blixard.v1.NodeService.ReadStatsHistory.
 func (c *nodeServiceClient) ReadStatsHistory(ctx context.Context, req *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error) {
 	response, err := c.readStatsHistory.CallUnary(ctx, connect.NewRequest(req))
@@ -390,6 +412,8 @@ type NodeServiceHandler interface {
 	// ProfileNode streams a profile of a node's daemon, for 'go tool pprof'. Only admins may call it.
 	// FAILED_PRECONDITION: the node is recording another profile.
 	ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error
+	// MeasureSpace returns what uses the disks of the nodes. A node that does not respond is listed with that problem.
+	MeasureSpace(context.Context, *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error)
 	// ReadStatsHistory returns what a node or a VM has used in the last hour. The error is UNAVAILABLE if the node does not respond.
 	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error)
 }
@@ -483,6 +507,13 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(nodeServiceMethods.ByName("ProfileNode")),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServiceMeasureSpaceHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceMeasureSpaceProcedure,
+		svc.MeasureSpace,
+		connect.WithSchema(nodeServiceMethods.ByName("MeasureSpace")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	nodeServiceReadStatsHistoryHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceReadStatsHistoryProcedure,
 		svc.ReadStatsHistory,
@@ -518,6 +549,8 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServiceDemoteNodeHandler.ServeHTTP(w, r)
 		case NodeServiceProfileNodeProcedure:
 			nodeServiceProfileNodeHandler.ServeHTTP(w, r)
+		case NodeServiceMeasureSpaceProcedure:
+			nodeServiceMeasureSpaceHandler.ServeHTTP(w, r)
 		case NodeServiceReadStatsHistoryProcedure:
 			nodeServiceReadStatsHistoryHandler.ServeHTTP(w, r)
 		default:
@@ -579,6 +612,10 @@ func (UnimplementedNodeServiceHandler) DemoteNode(context.Context, *v1.DemoteNod
 
 func (UnimplementedNodeServiceHandler) ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ProfileNode is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) MeasureSpace(context.Context, *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.MeasureSpace is not implemented"))
 }
 
 func (UnimplementedNodeServiceHandler) ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error) {

@@ -61,6 +61,9 @@ const (
 	// HostServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the HostService's
 	// DeleteOrphanedDisk RPC.
 	HostServiceDeleteOrphanedDiskProcedure = "/blixard.host.v1.HostService/DeleteOrphanedDisk"
+	// HostServiceMeasureFilesProcedure is the fully-qualified name of the HostService's MeasureFiles
+	// RPC.
+	HostServiceMeasureFilesProcedure = "/blixard.host.v1.HostService/MeasureFiles"
 	// HostServiceInspectImportProcedure is the fully-qualified name of the HostService's InspectImport
 	// RPC.
 	HostServiceInspectImportProcedure = "/blixard.host.v1.HostService/InspectImport"
@@ -127,6 +130,8 @@ type HostServiceClient interface {
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
+	// MeasureFiles returns the sizes of the files of this node.
+	MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error)
 	// InspectImport measures and checks a path that is to become a disk.
 	InspectImport(context.Context, *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error)
 	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
@@ -244,6 +249,13 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		measureFiles: connect.NewClient[v1.MeasureFilesRequest, v1.MeasureFilesResponse](
+			httpClient,
+			baseURL+HostServiceMeasureFilesProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("MeasureFiles")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		inspectImport: connect.NewClient[v1.InspectImportRequest, v1.InspectImportResponse](
 			httpClient,
 			baseURL+HostServiceInspectImportProcedure,
@@ -352,6 +364,7 @@ type hostServiceClient struct {
 	readOrphanedDisk   *connect.Client[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse]
+	measureFiles       *connect.Client[v1.MeasureFilesRequest, v1.MeasureFilesResponse]
 	inspectImport      *connect.Client[v1.InspectImportRequest, v1.InspectImportResponse]
 	readMovingVolume   *connect.Client[v1.ReadMovingVolumeRequest, v1.Chunk]
 	readArtifact       *connect.Client[v1.ReadArtifactRequest, v1.Chunk]
@@ -442,6 +455,15 @@ func (c *hostServiceClient) AdoptOrphanedDisk(ctx context.Context, req *v1.Adopt
 // DeleteOrphanedDisk calls blixard.host.v1.HostService.DeleteOrphanedDisk.
 func (c *hostServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error) {
 	response, err := c.deleteOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// MeasureFiles calls blixard.host.v1.HostService.MeasureFiles.
+func (c *hostServiceClient) MeasureFiles(ctx context.Context, req *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error) {
+	response, err := c.measureFiles.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -571,6 +593,8 @@ type HostServiceHandler interface {
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
+	// MeasureFiles returns the sizes of the files of this node.
+	MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error)
 	// InspectImport measures and checks a path that is to become a disk.
 	InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error
 	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
@@ -682,6 +706,13 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceDeleteOrphanedDiskProcedure,
 		svc.DeleteOrphanedDisk,
 		connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceMeasureFilesHandler := connect.NewUnaryHandlerSimple(
+		HostServiceMeasureFilesProcedure,
+		svc.MeasureFiles,
+		connect.WithSchema(hostServiceMethods.ByName("MeasureFiles")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceInspectImportHandler := connect.NewServerStreamHandlerSimple(
@@ -800,6 +831,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceAdoptOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceDeleteOrphanedDiskProcedure:
 			hostServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
+		case HostServiceMeasureFilesProcedure:
+			hostServiceMeasureFilesHandler.ServeHTTP(w, r)
 		case HostServiceInspectImportProcedure:
 			hostServiceInspectImportHandler.ServeHTTP(w, r)
 		case HostServiceReadMovingVolumeProcedure:
@@ -881,6 +914,10 @@ func (UnimplementedHostServiceHandler) AdoptOrphanedDisk(context.Context, *v1.Ad
 
 func (UnimplementedHostServiceHandler) DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.DeleteOrphanedDisk is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.MeasureFiles is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error {

@@ -39,8 +39,9 @@ var frequentProcedures = map[string]bool{
 	hostv1connect.HostServiceMergeKeyringsProcedure:      true,
 }
 
-// loggedStreams are logged at info level, unlike other streams from a server. They move whole disks, and are not exports.
+// loggedStreams are logged at info level, unlike other streams from a server. They move or delete whole disks, and are not exports.
 var loggedStreams = map[string]bool{
+	blixardv1connect.BackupServiceDeleteBackupsProcedure:  true,
 	blixardv1connect.RestoreServiceRestoreBackupProcedure: true,
 	blixardv1connect.RestoreServiceRestoreDiskProcedure:   true,
 	hostv1connect.HostServiceCaptureDisksProcedure:        true,

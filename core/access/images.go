@@ -89,6 +89,7 @@ func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
 	config = proto.CloneOf(config)
 	config.References = nil
 	config.UnverifiedReferences = nil
+	config.DeployedReferences = nil
 	config.ManifestDigest = ""
 	return config
 }

@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Invariant: a backup leaves the inventory only because the retention no longer keeps it, or because an admin gives it up.
+// Invariant: a backup leaves the inventory only because the retention no longer keeps it, or because an admin deletes it or gives it up.
 //
 // Suppose that a rule of the bucket deletes the only backup of a deleted volume. restic finds no fault, and its pruning would
 // free the data, which no snapshot uses any more. But the inventory has the backup and the retention keeps it, so it is

@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
@@ -105,7 +104,7 @@ func (tx *tx) addArtifactNode(op *logv1.AnnounceArtifactOp) *logv1.Response {
 	}
 
 	at, isListed := slices.BinarySearch(old.Nodes, op.NodeId)
-	if isListed && !isUnused(old) {
+	if isListed && !awaitsCollection(old) {
 		return artifactResponse(old)
 	}
 
@@ -115,7 +114,7 @@ func (tx *tx) addArtifactNode(op *logv1.AnnounceArtifactOp) *logv1.Response {
 	}
 
 	// A client that uploads a file again is about to use it, so the time until its collection starts again.
-	if isUnused(old) {
+	if awaitsCollection(old) {
 		mark.ReachIf(old.UnusedSince != 0, "images: an unused image is uploaded again before its collection")
 		artifact.UnusedSince = 0
 	}
@@ -172,17 +171,8 @@ func (s *State) CollectDue(loggedTime uint64) bool {
 	return s.expiredSession(loggedTime) != nil || s.artifactDue(loggedTime) || s.tokenDue(loggedTime)
 }
 
-// artifactDue reports whether the artifact that has been unused for the longest time has expired at loggedTime.
-func (s *State) artifactDue(loggedTime uint64) bool {
-	_, digest, ok := s.idx.UnusedArtifacts.Min()
-	if !ok {
-		return false
-	}
-	return s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
-}
-
-// collectGarbage deletes expired tokens, ends expired sessions, and deletes the records of artifacts that were
-// unused for Limits.ArtifactAge. Nodes then delete their files.
+// collectGarbage deletes expired tokens, ends expired sessions, and deletes the records of expired
+// artifacts. Nodes then delete their files.
 func (tx *tx) collectGarbage() *logv1.Response {
 	now := tx.meta.LoggedTime
 	tx.deleteTokens(func(token *logv1.Token) bool { return token.Deadline < now })
@@ -195,14 +185,6 @@ func (tx *tx) collectGarbage() *logv1.Response {
 		tx.endSession(session)
 	}
 
-	// If more artifacts have expired than one entry may delete, CollectDue stays true.
-	for range tx.retention.PerEntry {
-		if !tx.artifactDue(now) {
-			break
-		}
-		_, digest, _ := tx.idx.UnusedArtifacts.Min()
-		tx.forgetArtifact(tx.Artifact(digest))
-		tx.addEvent(vocab.EventArtifactCollected, "", "", text.ArtifactUnused.With(digest))
-	}
+	tx.collectArtifacts()
 	return nil
 }

@@ -25,6 +25,15 @@ func (tx *tx) changeInventory(change *logv1.InventoryChange) {
 		tx.deleteRecord(inventoryPrefix + id)
 	}
 
+	if len(change.Deleted) > 0 {
+		tx.withdrawBackups(change.Deleted, change.DeletedBy)
+	}
+	if change.Size != nil && tx.BackupConfig() != nil {
+		config := clone(tx.BackupConfig())
+		config.Size = change.Size
+		tx.putRecord(backupConfigKey, config)
+	}
+
 	vanished := 0
 	for _, id := range change.Missing {
 		// A server repeats a change whose outcome is unknown.
@@ -35,13 +44,32 @@ func (tx *tx) changeInventory(change *logv1.InventoryChange) {
 
 		vanished++
 		tx.putRecord(inventoryPrefix+id, &logv1.ExpectedBackup{Summary: expected.Summary, MissingRevision: tx.index})
-		tx.replaceMissingBackup(cmp.Or(expected.Summary.Uid, backup.ClusterUID), id)
-		for _, volume := range expected.Summary.Volumes {
-			tx.replaceMissingBackup(volume.Uid, id)
-		}
+		tx.replaceBackup(expected.Summary)
 	}
 	if vanished > 0 {
 		tx.addEvent(vocab.EventBackupsMissing, "", "", text.BackupsMissing.With(vanished))
+	}
+}
+
+// withdrawBackups takes backups out of the inventory, before a server deletes them on request.
+func (tx *tx) withdrawBackups(ids []string, principal string) {
+	for _, id := range ids {
+		if expected := getRecord[*logv1.ExpectedBackup](tx.State, inventoryPrefix+id); expected != nil {
+			tx.deleteRecord(inventoryPrefix + id)
+			tx.replaceBackup(expected.Summary)
+		}
+	}
+
+	// A recovery from the last saved state would report these backups as missing.
+	tx.requestBackup(backup.ClusterUID)
+	tx.addEvent(vocab.EventBackupsDeleted, "", "", text.BackupsDeleted.With(principal, len(ids)))
+}
+
+// replaceBackup calls replaceMissingBackup for all that a backup has.
+func (tx *tx) replaceBackup(gone *logv1.BackupSummary) {
+	tx.replaceMissingBackup(cmp.Or(gone.Uid, backup.ClusterUID), gone.Id)
+	for _, volume := range gone.Volumes {
+		tx.replaceMissingBackup(volume.Uid, gone.Id)
 	}
 }
 

@@ -162,6 +162,13 @@ func reindexImage(idx *indexes, old, next *logv1.ArtifactRecord) {
 		idx.UnusedArtifacts.Set(sortKey(next.UnusedSince)+next.Digest, next.Digest)
 	}
 
+	if isExpiring(old) {
+		idx.ExpiringImages.Delete(sortKey(old.UnusedSince) + old.Digest)
+	}
+	if isExpiring(next) {
+		idx.ExpiringImages.Set(sortKey(next.UnusedSince)+next.Digest, next.Digest)
+	}
+
 	idx.ImageByName.Delete(old.GetName())
 	if next.GetName() != "" {
 		idx.ImageByName.Set(next.Name, next.Digest)
@@ -204,7 +211,13 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 		image.Container = clone(op.Container)
 	}
 	image.Container.References = slices.Compact(references)
-	image.Container.UnverifiedReferences = unverifiedAfter(old.Container, op.Container)
+	image.Container.UnverifiedReferences = markedAfter(old.Container, op.Container, (*logv1.ContainerConfig).GetUnverifiedReferences)
+	image.Container.DeployedReferences = markedAfter(old.Container, op.Container, (*logv1.ContainerConfig).GetDeployedReferences)
+
+	// A deploy that names an image is about to use it, so its period starts again.
+	if isExpiring(image) {
+		image.UnusedSince = 0
+	}
 
 	if !logv1.Equal(image, old) {
 		tx.putArtifact(image)
@@ -221,19 +234,19 @@ func (tx *tx) onlyAddsNames(config *logv1.ContainerConfig) bool {
 	return tx.isRestricted(tx.cmd.GetCredential())
 }
 
-// unverifiedAfter returns the unverified references of an image that gets those of added. old may be nil.
-func unverifiedAfter(old, added *logv1.ContainerConfig) []string {
-	unverified := slices.Clone(old.GetUnverifiedReferences())
+// markedAfter returns the unverified or the deployed references of an image that gets those of added. old may be nil.
+func markedAfter(old, added *logv1.ContainerConfig, markedIn func(*logv1.ContainerConfig) []string) []string {
+	marked := slices.Clone(markedIn(old))
 	for _, reference := range added.References {
 		switch {
-		case !slices.Contains(added.UnverifiedReferences, reference):
-			unverified = slices.DeleteFunc(unverified, func(other string) bool { return other == reference })
-		case !slices.Contains(old.GetReferences(), reference): // an editor who repeats a name has chosen nothing
-			unverified = append(unverified, reference)
+		case !slices.Contains(markedIn(added), reference):
+			marked = slices.DeleteFunc(marked, func(other string) bool { return other == reference })
+		case !slices.Contains(old.GetReferences(), reference): // an editor or a deploy that repeats a name has chosen nothing
+			marked = append(marked, reference)
 		}
 	}
-	slices.Sort(unverified)
-	return slices.Compact(unverified)
+	slices.Sort(marked)
+	return slices.Compact(marked)
 }
 
 // checkImageNames refuses a written spec with which a VM that is closed to editors would get an image of their choice.
@@ -269,6 +282,7 @@ func (tx *tx) removeImageName(image *logv1.ArtifactRecord, name string) *logv1.A
 		isName := func(reference string) bool { return reference == name }
 		container.References = slices.DeleteFunc(container.References, isName)
 		container.UnverifiedReferences = slices.DeleteFunc(container.UnverifiedReferences, isName)
+		container.DeployedReferences = slices.DeleteFunc(container.DeployedReferences, isName)
 	}
 
 	tx.putArtifact(image)

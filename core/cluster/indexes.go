@@ -39,6 +39,7 @@ type indexes struct {
 	AnswersByUser   sortedIndex[string, string] // user, log index -> dedupe key
 	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers; see answerBytes
 	UnusedArtifacts sortedIndex[string, string] // unused since, digest -> digest
+	ExpiringImages  sortedIndex[string, string] // the same for the images of deploys
 	ByRevision      sortedIndex[string, string] // revision, record key -> record key of a resource
 	TableRows       sortedIndex[string, string] // network.RowRevision, record key -> record key
 

@@ -45,6 +45,6 @@ open      ContainerImage.entrypoint ContainerImage.args ContainerImage.env Conta
 open      ContainerImage.guest ContainerImage.volumes ContainerImage.stop_signal
 open      VolumeMount.disk VolumeMount.mount_point VolumeMount.subpath SecretMount.path SecretMount.variable SecretMount.mode
 open      ContainerConfig.manifest_digest ContainerConfig.architecture ContainerConfig.entrypoint ContainerConfig.command ContainerConfig.env
-open      ContainerConfig.unverified_references
+open      ContainerConfig.unverified_references ContainerConfig.deployed_references
 open      ContainerConfig.working_dir ContainerConfig.user ContainerConfig.stop_signal ContainerConfig.volumes ContainerConfig.exposed_ports
 `

@@ -58,6 +58,7 @@ func DefaultSettings() *logv1.Settings {
 
 		TrashRequestedMs: dayMs,
 		TrashInferredMs:  7 * dayMs,
+		ImageRetentionMs: 7 * dayMs,
 	}
 }
 
@@ -134,6 +135,7 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"server absence", &s.ServerAbsenceMs, 10_000, 7 * dayMs, msText},
 		{"trash for requested deletions", &s.TrashRequestedMs, 10_000, 45 * dayMs, msText},
 		{"trash for inferred deletions", &s.TrashInferredMs, 10_000, 45 * dayMs, msText},
+		{"image retention", &s.ImageRetentionMs, 10_000, 45 * dayMs, msText},
 		{"catch-up rate", &s.CatchUpMib, 1, 100_000, rateText},
 		{"cluster version", &s.ClusterVersion, 1, MaxClusterVersion, numberText},
 	}

@@ -2,6 +2,7 @@ package text
 
 // The messages of events. The event has the VM and the node, so most messages don't repeat them.
 var (
+	ImageExpired    = define("ImageExpired", "nothing has used %[1]s, an image of a deploy, for %[2]s", "")
 	ArtifactUnused  = define("ArtifactUnused", "nothing has used sha256:%[1]s for an hour", "")
 	ClusterRestored = define("ClusterRestored", "generation %[1]s, from a backup at revision %[2]s", "")
 	DiskFound       = define("DiskFound", "the disk %[1]s was found again", "")

@@ -114,7 +114,7 @@ func ofNode(node *logv1.Node) (alerts []*blixardv1.Alert) {
 			Type:    diskFull,
 			Subject: "node/" + node.Name,
 			Message: fmt.Sprintf("the disk of %s is nearly full, and needs %d MiB of free space", node.Name, shortage.NeededMib),
-			Advice:  "'blixard disk list --orphaned', 'blixard disk list --trash', 'blixard snapshot list' and 'blixard images' show what you could delete",
+			Advice:  "'blixard system df " + node.Name + "' shows what uses the space, and how to get it back",
 		})
 	}
 	return alerts

@@ -26,6 +26,7 @@ func backupStatus(view *cluster.State) *blixardv1.BackupStatus {
 		OtherWriter:      otherWriter(view),
 		HasWebhook:       view.AlertWebhook() != nil,
 		Revision:         view.Revision(),
+		RepositorySize:   resource.RepositorySize(view.BackupConfig().GetSize()),
 	}
 
 	isRequested := map[string]bool{}

@@ -202,6 +202,7 @@ func (s imageService) addReferenceOp(ctx context.Context, req *blixardv1.NameIma
 
 	config.References = []string{reference}
 	config.UnverifiedReferences = unverified(ctx, config.References)
+	config.DeployedReferences = deployed(req.ForDeploy, config.References)
 	return &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: req.Uid, Container: config}}, nil
 }
 

@@ -15,8 +15,11 @@ import (
 
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -71,7 +74,10 @@ func (s imageService) pullImage(
 	old := view.Image(reference)
 	isStored := old.GetContainer() != nil && len(old.Nodes) > 0
 	if isStored && req.Policy != blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
-		return old, s.ensureKernel(ctx, progress.reportStep)
+		if err := s.ensureKernel(ctx, progress.reportStep); err != nil {
+			return nil, err
+		}
+		return s.reuseImage(ctx, view, old, reference, req.Purpose)
 	}
 	if req.Policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
 		return nil, apierr.NotFound("the cluster does not have the image "+req.Reference, "pull it: 'blixard image pull "+req.Reference+"'")
@@ -88,12 +94,45 @@ func (s imageService) pullImage(
 	// An upload can claim the digest of any manifest.
 	isVerified := isStored && !slices.Contains(old.Container.UnverifiedReferences, reference)
 	if isVerified && old.Container.ManifestDigest == pulled.ManifestDigest {
-		return old, nil
+		return s.reuseImage(ctx, view, old, reference, req.Purpose)
 	}
 
+	config := containerConfig(pulled, []string{reference})
+	config.DeployedReferences = deployed(req.Purpose == blixardv1.PullPurpose_PULL_PURPOSE_DEPLOY, config.References)
 	progress.totalBytes = pulled.Size
-	image, err := s.storeContainer(ctx, pulled, containerConfig(pulled, []string{reference}))
+	image, err := s.storeContainer(ctx, pulled, config)
 	return image, pullError(source, err)
+}
+
+// deployed returns ContainerConfig.deployed_references for the names that a request gives to an image.
+func deployed(isForDeploy bool, references []string) []string {
+	if isForDeploy {
+		return references
+	}
+	return nil
+}
+
+// reuseImage ends a pull that has found its image in the cluster. That image must not expire before the caller has used it.
+func (s imageService) reuseImage(
+	ctx context.Context, view *cluster.State, image *logv1.ArtifactRecord, reference string, purpose blixardv1.PullPurpose,
+) (*logv1.ArtifactRecord, error) {
+	if purpose == blixardv1.PullPurpose_PULL_PURPOSE_KEEP && slices.Contains(image.Container.DeployedReferences, reference) {
+		config := proto.CloneOf(image.Container)
+		config.References = []string{reference}
+		config.DeployedReferences = nil
+		op := &logv1.AddContainerOp{Digest: image.Digest, Container: config}
+		resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
+
+		// An editor may pull the image of a project, but does not decide how long it is kept.
+		if !apierr.IsDenial(err) {
+			return resp.GetArtifact(), err
+		}
+	}
+
+	if record.ImageExpires(image) && image.References == 0 {
+		return s.postponeCollection(ctx, view, image)
+	}
+	return image, nil
 }
 
 // openRemoteImage reads the manifest of an image from the mirror of its registry, or else from the registry. source is
@@ -217,6 +256,7 @@ func (s imageService) importImages(
 		return nil, apierr.Invalid("header", "the first message has no header", "send a header first, then the data")
 	}
 
+	isForDeploy := stream.Msg().GetHeader().GetForDeploy()
 	var references []string
 	if name := stream.Msg().GetHeader().GetReference(); name != "" {
 		reference, refusal := vmspec.ImageReference("header.reference", name)
@@ -249,22 +289,23 @@ func (s imageService) importImages(
 		}
 		opened[0].References = references
 	}
-	return s.storeContainers(ctx, opened)
+	return s.storeContainers(ctx, opened, isForDeploy)
 }
 
 // storeContainers stores the images of an archive under their own names. After an error, the earlier ones stay.
-func (s imageService) storeContainers(ctx context.Context, images []*oci.Image) (records []*logv1.ArtifactRecord, _ error) {
+func (s imageService) storeContainers(ctx context.Context, images []*oci.Image, isForDeploy bool) (records []*logv1.ArtifactRecord, _ error) {
 	for _, image := range images {
 		if err := s.requireNames(ctx, image.References...); err != nil {
 			return nil, err
 		}
 		config := containerConfig(image, validReferences(image.References))
 		config.UnverifiedReferences = unverified(ctx, config.References)
-		record, err := s.storeContainer(ctx, image, config)
+		config.DeployedReferences = deployed(isForDeploy, config.References)
+		stored, err := s.storeContainer(ctx, image, config)
 		if err != nil {
 			return nil, pullError("archive", err)
 		}
-		records = append(records, record)
+		records = append(records, stored)
 	}
 	return records, nil
 }

@@ -177,7 +177,7 @@ func (s *Images) nameContainer(
 	return resp.GetArtifact(), err
 }
 
-// postponeCollection restarts the hour for which an unused artifact is kept. This server may have no
+// postponeCollection restarts the period for which an unused artifact is kept. This server may have no
 // copy, so it repeats the announcement of a node that has one.
 func (s *Images) postponeCollection(ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord) (*logv1.ArtifactRecord, error) {
 	for _, id := range r.Nodes {

@@ -92,17 +92,8 @@ func (w *Worker) Run(ctx context.Context) {
 
 // runRound runs the tasks of a round while it holds the lock, and then releases the lock.
 func (w *Worker) runRound(ctx context.Context, lockSession uint64, round *corebackup.Round) error {
-	defer w.releaseLock(ctx, lockSession)
-
-	// The work continues without a quorum, so an election does not waste a long upload.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stopRenewing := repeat(ctx, renewInterval, func(ctx context.Context) {
-		if _, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession})); hasLostLock(err) {
-			cancel(err)
-		}
-	})
-	defer stopRenewing()
+	ctx, release := w.holdLock(ctx, lockSession)
+	defer release()
 
 	for {
 		view, err := w.Store.State(ctx, backend.Linearizable)
@@ -117,6 +108,23 @@ func (w *Worker) runRound(ctx context.Context, lockSession uint64, round *coreba
 		if err := w.runAndRecord(ctx, lockSession, view, task); err != nil {
 			return fmt.Errorf("%v: %w", task.Subject, err)
 		}
+	}
+}
+
+// holdLock renews the lock until release is called. held ends if the lock is lost.
+func (w *Worker) holdLock(ctx context.Context, lockSession uint64) (held context.Context, release func()) {
+	// The work continues without a quorum, so an election does not waste a long upload.
+	held, cancel := context.WithCancelCause(ctx)
+	stopRenewing := repeat(held, renewInterval, func(ctx context.Context) {
+		if _, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession})); hasLostLock(err) {
+			cancel(err)
+		}
+	})
+
+	return held, func() {
+		stopRenewing()
+		cancel(nil)
+		w.releaseLock(ctx, lockSession)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 var notExports = []string{
 	// These are changes, which have their own events.
 	"CreateCluster", "JoinCluster", "RejoinCluster", "RestoreCluster", "RecoverCluster", "RestoreBackup", "RestoreDisk",
-	"CreateToken", "ReplaceAuthority",
+	"CreateToken", "ReplaceAuthority", "DeleteBackups",
 	// These return only progress, or a resource that viewers can read too.
 	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk", "UploadClosure",
 	// Their handlers record an audit event, with the VM.

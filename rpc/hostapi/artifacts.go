@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -30,8 +31,8 @@ type Artifacts interface {
 	Open(ctx context.Context, digest string) (*os.File, error)
 	// Has reports whether the store has an artifact, and returns its size in bytes.
 	Has(digest string) (size uint64, ok bool)
-	// Delete removes an artifact from the store.
-	Delete(digest string) error
+	// Delete removes an artifact from the store, unless a Put of it has succeeded after a time.
+	Delete(digest string, unlessPutAfter time.Time) error
 }
 
 func (s service) ReadArtifact(ctx context.Context, req *hostv1.ReadArtifactRequest, stream *connect.ServerStream[hostv1.Chunk]) error {

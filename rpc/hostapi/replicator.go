@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
@@ -21,6 +22,9 @@ import (
 // Replicator keeps the local store of artifacts in sync with the cluster. A server fetches every
 // artifact in its local state. A host that is not a server only keeps what it has fetched for its
 // VMs. Both delete artifacts that a linearizable read no longer lists.
+//
+// A file whose record the node has seen is deleted soon after that record. Any other one gets a grace period, because it may
+// be an upload that is not announced yet, or an image that a restored state lacks.
 type Replicator struct {
 	// Client fetches from other nodes into its local Host.
 	Client *Client
@@ -32,9 +36,11 @@ type Replicator struct {
 	retryMu        sync.Mutex
 	retryAt        map[string]time.Time // by digest: the earliest next attempt
 	orphanedAt     map[string]time.Time // by digest: since when the cluster has had no record
+	recordedAt     map[string]time.Time // by digest: when the cluster last had a record, in this generation
 	verifyInterval time.Duration        // 0: verifyEvery
 	grace          time.Duration        // 0: orphanGrace
 
+	generation      string    // the cluster and the generation of recordedAt
 	fetchedRevision uint64    // of the state at the last fetchMissing
 	verifiedAt      time.Time // of the last deleteOrphans
 }
@@ -78,6 +84,12 @@ func (r *Replicator) replicateOnce(ctx context.Context) {
 		return
 	}
 
+	generation := fmt.Sprint(status.Identity.ClusterID, "/", status.Identity.Generation)
+	if generation != r.generation {
+		r.generation = generation
+		r.recordedAt = map[string]time.Time{}
+	}
+
 	loadRecords := r.recordsAtServers
 	if status.Identity.Server {
 		loadRecords = r.recordsInState
@@ -90,6 +102,7 @@ func (r *Replicator) replicateOnce(ctx context.Context) {
 		if mayLackArtifacts || mustVerify {
 			r.fetchedRevision = view.Revision()
 			r.fetchMissing(ctx, view, status.Identity.ID)
+			mustVerify = r.noteRecords(view) || mustVerify
 		}
 	}
 
@@ -97,6 +110,22 @@ func (r *Replicator) replicateOnce(ctx context.Context) {
 		r.verifiedAt = time.Now()
 		r.deleteOrphans(ctx, loadRecords)
 	}
+}
+
+// noteRecords updates recordedAt from the local state of a server, and reports whether a record has just been deleted.
+func (r *Replicator) noteRecords(view *cluster.State) (hasDeletion bool) {
+	for digest := range r.recordedAt {
+		_, isKnownOrphan := r.orphanedAt[digest]
+		if view.Artifact(digest) == nil && !isKnownOrphan {
+			hasDeletion = true
+		}
+	}
+
+	now := time.Now()
+	for artifact := range view.Artifacts {
+		r.recordedAt[artifact.Digest] = now
+	}
+	return hasDeletion
 }
 
 // fetchMissing downloads the artifacts that this server lacks, and announces its unrecorded copies.
@@ -223,7 +252,7 @@ func hostsToAsk(view *cluster.State, artifact *logv1.ArtifactRecord, self uint64
 // recordSet reports whether the cluster has the record of an artifact.
 type recordSet func(digest string) bool
 
-// deleteOrphans deletes artifacts that have had no record in the cluster for the grace period.
+// deleteOrphans deletes the artifacts whose record was deleted, and those that have had none for the grace period.
 func (r *Replicator) deleteOrphans(ctx context.Context, loadRecords func(context.Context) (recordSet, error)) {
 	stored, err := r.List()
 	if err != nil {
@@ -231,34 +260,46 @@ func (r *Replicator) deleteOrphans(ctx context.Context, loadRecords func(context
 		return
 	}
 	if len(stored) == 0 {
+		clear(r.recordedAt)
 		return
 	}
+
+	now := time.Now()
 	isRecorded, err := loadRecords(ctx)
 	if err != nil {
 		return // nothing is deleted without a current list, and the next round asks again
 	}
 
-	now := time.Now()
-	inGrace := map[string]time.Time{}
+	orphanedAt := map[string]time.Time{}
+	recordedAt := map[string]time.Time{}
 	for _, digest := range stored {
 		if isRecorded(digest) {
+			recordedAt[digest] = now
 			continue
 		}
 
-		since, wasOrphan := r.orphanedAt[digest]
-		if !wasOrphan {
-			since = now
-		}
-		if now.Sub(since) < r.grace {
-			inGrace[digest] = since
-			continue
+		orphanedAt[digest] = cmp.Or(r.orphanedAt[digest], now)
+		lastSeen, wasSeen := r.recordedAt[digest]
+		if wasSeen {
+			recordedAt[digest] = lastSeen
 		}
 
-		if err := r.Client.local.Artifacts.Delete(digest); err != nil {
+		// A pull finds an existing file, and announces it only then. So a file that was stored again must stay, although the
+		// list lacks it.
+		safeBefore := now.Add(-callTimeout)
+		isInGrace := now.Sub(orphanedAt[digest]) < r.grace
+		if isInGrace && !wasSeen {
+			continue
+		}
+		if isInGrace && lastSeen.Before(safeBefore) {
+			safeBefore = lastSeen
+		}
+		if err := r.Client.local.Artifacts.Delete(digest, safeBefore); err != nil {
 			r.Log.Warn("failed to delete an unused artifact", "digest", digest, "error", err)
 		}
 	}
-	r.orphanedAt = inGrace
+	r.orphanedAt = orphanedAt
+	r.recordedAt = recordedAt
 }
 
 // recordsInState returns the artifacts that the cluster has. The read is linearizable, because a stale state could

@@ -36,6 +36,7 @@ type Host struct {
 	Migrations Migrations
 	Ingress    Ingress
 	Stats      Stats
+	Space      Space
 }
 
 // service answers the calls for the logs, disks and artifacts on this host (HostService).

@@ -26,6 +26,14 @@ func BackupSettings(settings *logv1.BackupSettings) *blixardv1.BackupSettings {
 	}
 }
 
+// RepositorySize converts a measurement of the repository, which may be nil.
+func RepositorySize(size *logv1.RepositorySize) *blixardv1.RepositorySize {
+	if size == nil {
+		return nil
+	}
+	return &blixardv1.RepositorySize{SizeBytes: size.Bytes, MeasureTime: size.Time}
+}
+
 var subjectKinds = map[backup.Kind]blixardv1.BackupKind{
 	backup.KindCluster: blixardv1.BackupKind_BACKUP_KIND_CLUSTER,
 	backup.KindVM:      blixardv1.BackupKind_BACKUP_KIND_VM,

@@ -57,6 +57,7 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		VerifyInterval:        blixardv1.Milliseconds(s.GetVerifyIntervalMs()),
 		TrashRequested:        blixardv1.Milliseconds(s.GetTrashRequestedMs()),
 		TrashInferred:         blixardv1.Milliseconds(s.GetTrashInferredMs()),
+		ImageRetention:        blixardv1.Milliseconds(s.GetImageRetentionMs()),
 		ClusterVersion:        s.GetClusterVersion(),
 		FailoverDelay:         window(s.GetLeaseMs()),
 		LongLeaseDelay:        window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
@@ -106,6 +107,7 @@ func setDurations(out *logv1.Settings, s *blixardv1.Settings) *logv1.Error {
 		{"verify_interval", s.GetVerifyInterval(), &out.VerifyIntervalMs},
 		{"trash_requested", s.GetTrashRequested(), &out.TrashRequestedMs},
 		{"trash_inferred", s.GetTrashInferred(), &out.TrashInferredMs},
+		{"image_retention", s.GetImageRetention(), &out.ImageRetentionMs},
 		{"kill_time", s.GetKillTime(), &out.KillMs},
 		{"request_retention", s.GetRequestRetention(), &out.DedupeWindowMs},
 	}

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -15,7 +16,7 @@ func Image(a *logv1.ArtifactRecord, nodeName func(uint64) string) *blixardv1.Ima
 		Revision:    a.Revision,
 		CreateTime:  a.CreateTime,
 		Spec:        &blixardv1.ImageSpec{Digest: a.Digest, SizeBytes: a.Size, Container: convertContainer(a.Container)},
-		Status:      &blixardv1.ImageStatus{UseCount: a.References, Nodes: existingNames(a.Nodes, nodeName)},
+		Status:      &blixardv1.ImageStatus{UseCount: a.References, Nodes: existingNames(a.Nodes, nodeName), Expires: record.ImageExpires(a)},
 	}
 }
 

@@ -49,7 +49,20 @@ func (d Artifacts) Has(digest string) (uint64, bool) {
 	return uint64(st.Size()), true
 }
 
-func (d Artifacts) Delete(digest string) error { return os.Remove(filepath.Join(d.dir, digest)) }
+func (d Artifacts) Delete(digest string, _ time.Time) error {
+	return os.Remove(filepath.Join(d.dir, digest))
+}
+
+// MeasureFiles implements hostapi.Space for a node that has only artifacts.
+func (d Artifacts) MeasureFiles(context.Context) (*hostv1.MeasureFilesResponse, error) {
+	digests, err := d.List()
+	response := &hostv1.MeasureFilesResponse{}
+	for _, digest := range digests {
+		size, _ := d.Has(digest)
+		response.Files = append(response.Files, &hostv1.MeasuredFile{Kind: blixardv1.SpaceKind_SPACE_KIND_IMAGES, Id: digest, Bytes: size})
+	}
+	return response, err
+}
 
 // List returns the stored digests.
 func (d Artifacts) List() ([]string, error) {

@@ -289,6 +289,7 @@ func (n *Node) newServer(t testing.TB, callerKey string) {
 			Disks:      n.Disks,
 			Nix:        nix{n.Closures, n.Flakes},
 			Migrations: n.Migrations,
+			Space:      n.Artifacts,
 		},
 		Guests:     n.Guests,
 		Containers: n.Containers,

@@ -79,6 +79,7 @@ type rootCmd struct {
 	Snapshot   storage.SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
 	Image      storage.ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`
 	Kernel     storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose and upgrade the kernel of VMs with container images."`
+	System     storage.SystemCmd   `cmd:"" group:"Resources:" help:"Show what uses the disks of the nodes."`
 	Network    cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Address    cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
 	Web        webcmd.Cmd          `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`

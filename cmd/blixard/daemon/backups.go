@@ -55,8 +55,22 @@ func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task co
 		Server:     d.Status().Identity.Name,
 		Version:    d.cfg.Version,
 	}
+
+	var result *logv1.BackupResult
 	if task.Kind == corebackup.KindPruning {
-		return saver.Prune(ctx, view, backup.ClockAt(view, time.Now()))
+		result, err = saver.Prune(ctx, view, backup.ClockAt(view, time.Now()))
+	} else {
+		result, err = saver.Save(ctx, view, task)
 	}
-	return saver.Save(ctx, view, task)
+	if err != nil {
+		return nil, err
+	}
+
+	// The cluster is the last backup of each round. Its success does not depend on the measurement.
+	if task.Kind == corebackup.KindCluster || result.Removed > 0 {
+		if _, err := backup.RecordSize(ctx, repo, report.Inventory); err != nil {
+			d.log.Warn("the repository of the backups was not measured", "error", err)
+		}
+	}
+	return result, nil
 }

@@ -59,6 +59,8 @@ type daemon struct {
 	renewing            sync.Mutex // serializes the renewals of the certificate
 	askedForCertificate time.Time  // when a host last asked a server for one; guarded by renewing
 
+	measuring sync.Mutex // serializes MeasureFiles
+
 	metrics *metrics
 
 	shutdown         shutdownFiles
@@ -282,7 +284,9 @@ func (d *daemon) newServer() *rpc.Server {
 	cfg := rpc.Config{
 		Node:       d,
 		Membership: d,
-		Host:       hostapi.Host{Artifacts: d.store, Logs: host, Disks: host, Imports: host, Nix: host, Migrations: host, Ingress: host, Stats: host},
+		Host: hostapi.Host{
+			Artifacts: d.store, Logs: host, Disks: host, Imports: host, Nix: host, Migrations: host, Ingress: host, Stats: host, Space: d,
+		},
 		Guests:     host,
 		GrantShare: host.grantShare,
 		Containers: d.containerConfig(),

@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
@@ -138,8 +139,26 @@ func isOmittedVariable(entry string) bool {
 	return true
 }
 
+// maxLogBytes is the size from which a start begins a new LogFile. No journal limits the log of such a daemon.
+const maxLogBytes = 16 << 20
+
+// rotateLog gives a large LogFile the suffix .1, in place of the previous one.
+func (n *Node) rotateLog() error {
+	info, err := os.Stat(n.LogFile)
+	if err != nil || info.Size() < maxLogBytes {
+		return nil // Start reports a file that it can't open
+	}
+	if err := durable.Rename(n.LogFile, n.LogFile+".1"); err != nil {
+		return fmt.Errorf("begin a new log of %s: %w", n, err)
+	}
+	return nil
+}
+
 // Start starts the daemon, for the first time or again, and appends its output to LogFile.
 func (n *Node) Start() error {
+	if err := n.rotateLog(); err != nil {
+		return err
+	}
 	log, err := os.OpenFile(n.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("open the log of %s: %w", n, err)

@@ -165,7 +165,7 @@ func (r *tortureRun) inventory() (entries []string) {
 
 // mayRemain matches the entries that belong to no VM, and that the machines may have gained since their start.
 var mayRemain = regexp.MustCompile(strings.Join([]string{
-	`^data artifacts/`,              // images stay until 'image prune'
+	`^data artifacts/`,              // images stay until they expire, or until 'image prune'
 	`^data (images|host/saved)$`,    // only the empty directories
 	`^data backup(/tmp|/cache.*)?$`, // restic's cache, but no staged piece
 	`^run HOST/leases/`,             // a page for each epoch of the present boot

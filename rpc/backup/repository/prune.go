@@ -40,16 +40,40 @@ func (r *Repository) Scrub(ctx context.Context, since, now time.Time) error {
 // After restic.ErrDamaged from the check, nothing is removed, because an old backup may be the last good one. The error is
 // restic.ErrAppendOnly if the repository refuses deletions.
 func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []string, now time.Time) error {
-	if err := listing.check(); err != nil {
-		return err
-	}
-	if err := r.restic.Check(ctx); err != nil {
+	if err := r.Check(ctx, listing); err != nil {
 		return err
 	}
 	if len(forget) == 0 && len(listing.garbage(nil, now)) == 0 {
 		return nil
 	}
 
+	if err := r.forget(ctx, listing, forget, now); err != nil {
+		return err
+	}
+	return r.restic.Prune(ctx)
+}
+
+// Check returns restic.ErrDamaged unless the repository has all files that the backups of a listing need.
+func (r *Repository) Check(ctx context.Context, listing *Listing) error {
+	if err := listing.check(); err != nil {
+		return err
+	}
+	return r.restic.Check(ctx)
+}
+
+// Delete is Prune for a listing that has passed Check. It leaves nothing of the data that only these backups have.
+func (r *Repository) Delete(ctx context.Context, listing *Listing, ids []string, now time.Time) error {
+	if err := r.forget(ctx, listing, ids, now); err != nil {
+		return err
+	}
+	return r.restic.PruneAll(ctx)
+}
+
+// Size returns the bytes of the data of all snapshots, after deduplication and compression.
+func (r *Repository) Size(ctx context.Context) (uint64, error) { return r.restic.Size(ctx) }
+
+// forget removes the backups with some ids, and the snapshots that no other backup needs.
+func (r *Repository) forget(ctx context.Context, listing *Listing, forget []string, now time.Time) error {
 	// The checks may have taken hours.
 	if _, err := r.listAgain(ctx, listing, forget); err != nil {
 		return err
@@ -63,10 +87,7 @@ func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []strin
 	if err != nil {
 		return err
 	}
-	if err := r.restic.Forget(ctx, remaining.garbage(listing.needed(), now)); err != nil {
-		return err
-	}
-	return r.restic.Prune(ctx)
+	return r.restic.Forget(ctx, remaining.garbage(listing.needed(), now))
 }
 
 // listAgain returns a new listing, if that still has each backup of an earlier one, except those with the ids in forget.

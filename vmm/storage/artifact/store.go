@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -35,6 +36,9 @@ type Store struct {
 	dir string
 
 	committing sync.Mutex // held from the check that a file is missing until it has its name
+
+	putMu sync.Mutex           // held from the check of putAt until the file is deleted
+	putAt map[string]time.Time // the last Put of each stored artifact in this process
 
 	mu       sync.Mutex
 	verified map[string]fingerprint // what was hashed in this process
@@ -61,7 +65,7 @@ func Open(dir string) (*Store, error) {
 		return nil, fmt.Errorf("open the artifact store: %w", err)
 	}
 
-	return &Store{dir: dir, verified: map[string]fingerprint{}, busy: map[string]*sync.Mutex{}}, nil
+	return &Store{dir: dir, putAt: map[string]time.Time{}, verified: map[string]fingerprint{}, busy: map[string]*sync.Mutex{}}, nil
 }
 
 func (s *Store) pathOf(digest string) (string, error) {
@@ -91,9 +95,10 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 	if err != nil {
 		return err
 	}
-	if s.hasWithSize(digest, size) {
+	if s.notePut(digest, size) {
 		return nil
 	}
+	defer s.notePut(digest, size)
 	if err := s.checkSpace(digest, size); err != nil {
 		return err
 	}
@@ -103,6 +108,17 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 		return fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, shortDigest(digest), s.dir, err)
 	}
 	return err
+}
+
+// notePut reports whether an artifact is stored, and then protects it from Delete.
+func (s *Store) notePut(digest string, size uint64) bool {
+	s.putMu.Lock()
+	defer s.putMu.Unlock()
+	if !s.hasWithSize(digest, size) {
+		return false
+	}
+	s.putAt[digest] = time.Now()
+	return true
 }
 
 // reserveOf returns how much of a disk is left free, for the daemon's log and state: an eighth, but between 64 MiB
@@ -355,12 +371,20 @@ func (s *Store) List() ([]Info, error) {
 	return all, nil
 }
 
-// Delete removes an artifact, if it exists. Open files stay readable.
-func (s *Store) Delete(digest string) error {
+// Delete removes an artifact if it exists, unless a Put of it has succeeded after a time. The caller of that Put relies on
+// the file. Open files stay readable.
+func (s *Store) Delete(digest string, unlessPutAfter time.Time) error {
 	path, err := s.pathOf(digest)
 	if err != nil {
 		return err
 	}
+
+	s.putMu.Lock()
+	defer s.putMu.Unlock()
+	if s.putAt[digest].After(unlessPutAfter) {
+		return nil
+	}
+	delete(s.putAt, digest)
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("delete artifact %s: %w", shortDigest(digest), err)
 	}

@@ -80,7 +80,7 @@ func TestWhatIsPutCanBeRead(t *testing.T) {
 	if err != nil || len(all) != 2 {
 		t.Fatal(all, err)
 	}
-	if err := errors.Join(s.Delete(d), s.Delete(d)); err != nil {
+	if err := errors.Join(s.Delete(d, time.Now()), s.Delete(d, time.Now())); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Open(ctx, d); !errors.Is(err, ErrMissing) {
@@ -125,7 +125,7 @@ func TestHostileDigestsAreRefused(t *testing.T) {
 	} {
 		_, openErr := s.Open(ctx, d)
 		ensureErr := s.Ensure(ctx, nil, &blixardv1.ImageRef{Digest: d})
-		for _, err := range []error{s.Put(ctx, strings.NewReader(""), d, 0), s.Delete(d), openErr, ensureErr} {
+		for _, err := range []error{s.Put(ctx, strings.NewReader(""), d, 0), s.Delete(d, time.Now()), openErr, ensureErr} {
 			if !errors.Is(err, ErrDigest) {
 				t.Errorf("%q: %v", d, err)
 			}

@@ -22,6 +22,7 @@ type Cmd struct {
 	Restore    restoreCmd    `cmd:"" help:"Bring back a project, a VM or a volume, in place or under another name."`
 	Verify     verifyCmd     `cmd:"" help:"Boot a backup in isolation, and run its health checks."`
 	Files      filesCmd      `cmd:"" help:"Print the compose file of a project, or another file of its deploy, from a backup."`
+	Delete     deleteCmd     `cmd:"" aliases:"rm" help:"Delete backups, and free their space. Asks first."`
 	AcceptLoss acceptLossCmd `cmd:"" help:"Give up the backups that have vanished from the repository, so that pruning continues."`
 	Sheet      sheetCmd      `cmd:"" help:"Write the recovery sheet again."`
 	Disable    disableCmd    `cmd:"" help:"Make no more backups. The existing ones can still be restored."`

@@ -27,6 +27,9 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 		if status.Settings == nil {
 			return nil
 		}
+		if size := status.RepositorySize; size != nil {
+			fmt.Fprintf(cli.Out, "The repository has %s, as of %s.\n", output.Bytes(size.SizeBytes), output.Date(size.MeasureTime))
+		}
 		printGaps(cli.Out, status)
 		cluster.PrintAlerts(cli.Out, status.Alerts)
 		fmt.Fprintln(cli.Out)

@@ -42,6 +42,7 @@ type SettingsFlags struct {
 
 	TrashRequested *time.Duration `placeholder:"24h" help:"How long the trash keeps a disk that a user has deleted (default 24h)."`
 	TrashInferred  *time.Duration `placeholder:"168h" help:"How long the trash keeps a disk that the cluster has deleted by itself (default 168h)."`
+	ImageRetention *time.Duration `placeholder:"168h" help:"How long an image that a deploy has pulled or built is kept after its last use (default 168h)."`
 }
 
 // ToSettings returns the settings in the flags, which will override those in current. If the lease is
@@ -91,6 +92,7 @@ func (f *SettingsFlags) setDurations(settings *blixardv1.Settings) error {
 		{"--verify-interval", f.VerifyInterval, &settings.VerifyInterval, "10s to 1080h"},
 		{"--trash-requested", f.TrashRequested, &settings.TrashRequested, "10s to 1080h"},
 		{"--trash-inferred", f.TrashInferred, &settings.TrashInferred, "10s to 1080h"},
+		{"--image-retention", f.ImageRetention, &settings.ImageRetention, "10s to 1080h"},
 	}
 
 	for _, flag := range flags {
@@ -231,6 +233,7 @@ func showSettings(cli *cmdclient.Client, settings *blixardv1.Settings) error {
 	row("verify-interval", text(settings.GetVerifyInterval()), "how often the copies of a disk are compared")
 	row("trash-requested", text(settings.GetTrashRequested()), "how long the trash keeps a disk that a user has deleted")
 	row("trash-inferred", text(settings.GetTrashInferred()), "how long the trash keeps a disk that the cluster has deleted")
+	row("image-retention", text(settings.GetImageRetention()), "how long an image of a deploy is kept after its last use")
 	row("catch-up-rate", output.Size(settings.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
 
 	row("request-retention", text(settings.GetRequestRetention()), "how long a repeated request gets the first answer")

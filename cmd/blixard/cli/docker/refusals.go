@@ -75,7 +75,7 @@ var refusedCommands = []refusal{
 	{"stack", otherName, "use 'blixard deploy' in the directory of the compose file, and 'blixard deploy --down' to end it"},
 	{"update", otherName, "blixard vm update NAME"},
 	{"resume", otherName, "blixard vm resume NAME"},
-	{"info system", otherName, "blixard cluster status"},
+	{"info", otherName, "blixard cluster status"},
 }
 
 const otherName = "the command has another name"
@@ -133,6 +133,9 @@ func ExplainCommand(args []string) *failure.Failure {
 			Why:  "each kind of resource has its own command",
 			Next: "use 'blixard container prune', 'blixard image prune' and 'blixard volume prune'",
 		}
+	}
+	if args[0] == "system" && len(args) > 1 && args[1] == "info" {
+		return explain(refusedCommands, "info", `there is no command "system info"`)
 	}
 	return explain(refusedCommands, args[0], fmt.Sprintf("there is no command %q", args[0]))
 }

@@ -19,11 +19,11 @@ import (
 
 // PullImage has the cluster get an image from a registry, and shows the progress. The credentials of the
 // user are read only after a pull without them has failed.
-func PullImage(cli *cmdclient.Client, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
+func PullImage(cli *cmdclient.Client, name string, policy blixardv1.PullPolicy, purpose blixardv1.PullPurpose) (*blixardv1.Image, error) {
 	resumeTimeout := cli.SuspendTimeout()
 	defer resumeTimeout()
 
-	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
+	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy, Purpose: purpose}
 	image, err := sendPull(cli, request)
 
 	code := connect.CodeOf(err)
@@ -46,12 +46,12 @@ func pullWithLogin(cli *cmdclient.Client, request *blixardv1.PullImageRequest, r
 		request.Token = token
 		image, err := sendPull(cli, request)
 		if connect.CodeOf(err) == connect.CodeNotFound { // the token may have expired during the pull
-			return pullHere(cli, name)
+			return pullHere(cli, request)
 		}
 		return image, err
 	}
 	if errors.Is(loginErr, oci.ErrNoTokens) {
-		return pullHere(cli, name)
+		return pullHere(cli, request)
 	}
 
 	if loginErr != nil && connect.CodeOf(refusal) == connect.CodeNotFound {
@@ -86,7 +86,8 @@ func CheckPlatform(flag string) error {
 }
 
 // pullHere downloads an image on this machine and imports it, so that the cluster gets no password.
-func pullHere(cli *cmdclient.Client, name string) (*blixardv1.Image, error) {
+func pullHere(cli *cmdclient.Client, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
+	name := request.Reference
 	ctx, cancel := context.WithCancel(cli.Context())
 	defer cancel()
 
@@ -100,7 +101,8 @@ func pullHere(cli *cmdclient.Client, name string) (*blixardv1.Image, error) {
 		w.CloseWithError(err)
 	}()
 
-	imported, err := ImportImage(cli, name, r, 0)
+	header := &blixardv1.ImportImageHeader{Reference: name, ForDeploy: request.Purpose == blixardv1.PullPurpose_PULL_PURPOSE_DEPLOY}
+	imported, err := ImportImage(cli, header, r, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -121,8 +123,8 @@ func downloadFailure(name string, err error) error {
 	return f
 }
 
-// ImportImage sends an archive to the cluster, and shows the progress. The name may be empty, and the size may be 0.
-func ImportImage(cli *cmdclient.Client, name string, r io.Reader, size int64) (*blixardv1.ImportImageResponse, error) {
+// ImportImage sends an archive to the cluster, and shows the progress. The size may be 0.
+func ImportImage(cli *cmdclient.Client, header *blixardv1.ImportImageHeader, r io.Reader, size int64) (*blixardv1.ImportImageResponse, error) {
 	progress := cli.NewProgress()
 	defer progress.Clear()
 	ctx, cancel := context.WithCancel(cli.Context())
@@ -134,7 +136,6 @@ func ImportImage(cli *cmdclient.Client, name string, r io.Reader, size int64) (*
 	}
 
 	// The first message has the header, and the others have data.
-	header := &blixardv1.ImportImageHeader{Reference: name}
 	next := &blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: header}}
 	buf := make([]byte, 1<<20)
 	var done int64

@@ -34,7 +34,7 @@ func (c *PullCmd) Run(cli *cmdclient.Client) error {
 		policy = blixardv1.PullPolicy_PULL_POLICY_MISSING
 	}
 	cli.Quiet = c.Quiet
-	image, err := draft.PullImage(cli, c.Name, policy)
+	image, err := draft.PullImage(cli, c.Name, policy, blixardv1.PullPurpose_PULL_PURPOSE_KEEP)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (c *imageImportCmd) Run(cli *cmdclient.Client) error {
 
 	resume := cli.SuspendTimeout()
 	defer resume()
-	imported, err := draft.ImportImage(cli, c.Name, archive, size)
+	imported, err := draft.ImportImage(cli, &blixardv1.ImportImageHeader{Reference: c.Name}, archive, size)
 	if err != nil {
 		return err
 	}

@@ -165,6 +165,9 @@ func imageDetails(image *blixardv1.Image) output.Table {
 	row("size", output.Bytes(image.GetSpec().GetSizeBytes()))
 	row("nodes", strings.Join(image.GetStatus().GetNodes(), ", "))
 	row("used by", strings.Join(image.GetStatus().GetVms(), ", "))
+	if image.GetStatus().GetExpires() {
+		row("expires", "after its last use, because only deploys have named it; 'blixard tag' keeps it")
+	}
 
 	container := image.GetSpec().GetContainer()
 	row("entry point", strings.Join(container.GetEntrypoint(), " "))

@@ -217,5 +217,5 @@ func findImage(cli *cmdclient.Client, written *blixardv1.ContainerImage, policy 
 			return image, nil
 		}
 	}
-	return draft.PullImage(cli, written.Reference, policy)
+	return draft.PullImage(cli, written.Reference, policy, blixardv1.PullPurpose_PULL_PURPOSE_UNSPECIFIED)
 }

@@ -98,7 +98,7 @@ func findOffer(host *blixardv1.Node, kind blixardv1.Hypervisor) (_ *blixardv1.No
 // pullImage pulls only a missing image, so that a tag which the user's VMs use does not move.
 func (k *checker) pullImage(context.Context) outcome {
 	k.client.RestartTimeout(k.stepLimit)
-	if _, err := draft.PullImage(k.client, k.image, blixardv1.PullPolicy_PULL_POLICY_MISSING); err != nil {
+	if _, err := draft.PullImage(k.client, k.image, blixardv1.PullPolicy_PULL_POLICY_MISSING, blixardv1.PullPurpose_PULL_PURPOSE_UNSPECIFIED); err != nil {
 		return fail("the image can't be pulled, or the cluster has no kernel for it").causedBy(err)
 	}
 	return pass("the cluster has the image")

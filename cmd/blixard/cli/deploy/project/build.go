@@ -399,7 +399,7 @@ func provideBuild(cli *cmdclient.Client, service *specfile.Service, o ImageOptio
 	if err != nil {
 		return fmt.Errorf("read the built image of %s: %w", service.Name, err)
 	}
-	_, err = draft.ImportImage(cli, name, archive, info.Size())
+	_, err = draft.ImportImage(cli, &blixardv1.ImportImageHeader{Reference: name, ForDeploy: true}, archive, info.Size())
 	return err
 }
 

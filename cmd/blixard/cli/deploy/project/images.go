@@ -138,9 +138,15 @@ func provideImages(cli *cmdclient.Client, project *specfile.Project, o ImageOpti
 	return nil
 }
 
+// pullImage pulls an image that expires after its last use.
+func pullImage(cli *cmdclient.Client, name string, policy blixardv1.PullPolicy) error {
+	_, err := draft.PullImage(cli, name, policy, blixardv1.PullPurpose_PULL_PURPOSE_DEPLOY)
+	return err
+}
+
 func pullImages(cli *cmdclient.Client, service *specfile.Service, o ImageOptions) error {
 	for _, image := range rollout.ImagesOf(service.Spec) {
-		if _, err := draft.PullImage(cli, image.Reference, o.pullPolicy(service)); err != nil {
+		if err := pullImage(cli, image.Reference, o.pullPolicy(service)); err != nil {
 			return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
 		}
 	}
@@ -188,7 +194,7 @@ func pullOrBuild(cli *cmdclient.Client, project *specfile.Project, service *spec
 
 // tryPull pulls the image of a service that can also be built, and reports whether that has worked.
 func tryPull(cli *cmdclient.Client, service *specfile.Service, policy blixardv1.PullPolicy) bool {
-	_, err := draft.PullImage(cli, service.Build.Image, policy)
+	err := pullImage(cli, service.Build.Image, policy)
 	cli.SuspendTimeout()
 	if err != nil {
 		fmt.Fprintf(cli.Err, "The image of %s was not pulled: %s.\n", service.Name, output.OneLine(failure.AsFailure(err).What))
@@ -202,7 +208,8 @@ func markCurrent(cli *cmdclient.Client, project *specfile.Project, service *spec
 	if err != nil {
 		return err
 	}
-	_, err = cli.API.Image.NameImage(cli.Context(), &blixardv1.NameImageRequest{Uid: image.Uid, Reference: currentTag(project, service.Build)})
+	request := &blixardv1.NameImageRequest{Uid: image.Uid, Reference: currentTag(project, service.Build), ForDeploy: true}
+	_, err = cli.API.Image.NameImage(cli.Context(), request)
 	return err
 }
 
@@ -217,7 +224,7 @@ func Pull(cli *cmdclient.Client, project *specfile.Project) error {
 
 		var err error
 		if service.Build == nil {
-			_, err = draft.PullImage(cli, service.Spec.GetImage().GetReference(), o.Pull)
+			err = pullImage(cli, service.Spec.GetImage().GetReference(), o.Pull)
 		} else if tryPull(cli, service, o.Pull) {
 			err = markCurrent(cli, project, service)
 		}

@@ -104,7 +104,7 @@ type agent struct {
 // withAgent calls use while the agent of a temporary VM carries out an action. Only an explicit --timeout limits use.
 func withAgent(cli *cmdclient.Client, volume, action string, use func(context.Context, *agent) error) error {
 	resume := cli.SuspendTimeout()
-	imported, err := draft.ImportImage(cli, "", bytes.NewReader(oci.EmptyArchive()), 0)
+	imported, err := draft.ImportImage(cli, &blixardv1.ImportImageHeader{}, bytes.NewReader(oci.EmptyArchive()), 0)
 	resume()
 	if err != nil {
 		return err

@@ -89,13 +89,14 @@ func drawSettings(r *rand.Rand, seed uint64) *logv1.Settings {
 
 	leaseMs := uint32(chance.Uniform(r, 6, 15)) * 1000
 	settings := &logv1.Settings{
-		LeaseMs:         leaseMs,
-		RenewMs:         leaseMs / uint32(3+r.IntN(4)),
-		LongLeaseMs:     uint32(chance.Uniform(r, 30, 90)) * 1000,
-		DedupeWindowMs:  uint32(chance.Uniform(r, 60, 600)) * 1000,
-		MaxVmLeaseMs:    pickMs("max lease", 30_000, client.LongOwnLeaseMs, client.LongOwnLeaseMs),
-		KillMs:          pickMs("kill time", 0, 0, 0, 10_000, 20_000),
-		ServerAbsenceMs: pickMs("server absence", 10_000, 10_000, 20_000, 0),
+		ImageRetentionMs: []uint32{0, 10_000, 30_000}[seed%3],
+		LeaseMs:          leaseMs,
+		RenewMs:          leaseMs / uint32(3+r.IntN(4)),
+		LongLeaseMs:      uint32(chance.Uniform(r, 30, 90)) * 1000,
+		DedupeWindowMs:   uint32(chance.Uniform(r, 60, 600)) * 1000,
+		MaxVmLeaseMs:     pickMs("max lease", 30_000, client.LongOwnLeaseMs, client.LongOwnLeaseMs),
+		KillMs:           pickMs("kill time", 0, 0, 0, 10_000, 20_000),
+		ServerAbsenceMs:  pickMs("server absence", 10_000, 10_000, 20_000, 0),
 	}
 
 	// The default times cost the most renewals.

@@ -62,6 +62,7 @@ func (ck *backupsChecker) subscribe(w *env) {
 	on(w, func(e backups.Saved) { ck.onSaved(w, e) })
 	on(w, func(e backups.Begun) { checkTask(w, e) })
 	on(w, func(e backups.Compared) { checkComparison(w, e) })
+	deletedBackups{}.subscribe(w)
 	r := w.Stream("retention")
 	on(w, func(e backups.Pruned) {
 		ck.onPruned(w, e)

@@ -68,6 +68,9 @@ func checkBackupRequests(w *env, cmd *logv1.Command, entry []cluster.Change) {
 	if op := cmd.GetRecordBackup(); op.GetResult().GetBackupId() != "" && op.Uid != backup.ClusterUID {
 		due = append(due, backup.ClusterUID)
 	}
+	if len(cmd.GetRecordBackup().GetInventory().GetDeleted()) > 0 {
+		due = append(due, backup.ClusterUID)
+	}
 	if op := cmd.GetRestoreBackup(); !op.GetTemporary() {
 		for _, volume := range op.GetVolumes() {
 			due = append(due, volume.StagedUid)

@@ -28,6 +28,7 @@ const (
 
 func (ck *imagesChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
+	on(w, func(e world.EntryApplied) { checkExpiry(w, e.Changes) })
 	w.onGap(ck.loadState)
 }
 

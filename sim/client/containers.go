@@ -17,7 +17,7 @@ import (
 //
 // A pull has two steps in the log, as in package rpc: a node announces the file, and then gives it
 // its name. The pull can end between them, and the file can be deleted between them. Each pull may
-// find another version under the same tag.
+// find another version under the same tag. The images that a deploy pulls expire.
 
 // useContainers begins the next operation of such a client.
 func (c *client) useContainers() {
@@ -154,6 +154,8 @@ func (c *client) beginPull(tag string) *logv1.AnnounceArtifactOp {
 	case 1:
 		c.w.CountEvent("PullLosesFile")
 		announce.Gone = true
+	case 2, 3: // a deploy pulls
+		c.pulled.Container.DeployedReferences = []string{tag}
 	}
 	return announce
 }

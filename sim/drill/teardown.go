@@ -96,6 +96,11 @@ func (w *env) checkCollected(state *cluster.State) {
 		if check.IsCollectable(a) {
 			w.FailRun(noLeftovers, "the file %.8s is still kept after an hour without use", a.Digest)
 		}
+
+		hasShortRetention := int64(state.Meta().Settings.ImageRetentionMs) <= check.ArtifactRetention().Milliseconds()
+		if hasShortRetention && a.References == 0 && check.IsOfDeploys(a) {
+			w.FailRun(noLeftovers, "the image %.8s of a deploy is still kept after its retention", a.Digest)
+		}
 		return true
 	})
 }

@@ -95,6 +95,7 @@ func (f Settle) settings() *logv1.Settings {
 		DefaultCopies:         uint32(f.Drift / 100_000),
 		TrashRequestedMs:      uint32(f.DiskOvercommit * 100),
 		TrashInferredMs:       uint32(f.DiskOvercommit * 700),
+		ImageRetentionMs:      uint32(f.DiskOvercommit * 5),
 	}
 }
 

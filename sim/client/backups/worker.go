@@ -47,9 +47,13 @@ func (k *worker) poll() {
 		status := k.daemon.Node.Status()
 		k.round = backup.NewRound(state, backup.Server{Name: status.Identity.Name, IsLeader: status.Leader == status.Identity.ID}, k.clock())
 	}
+	work := k.nextTask
 	if k.round == nil {
-		k.rest()
-		return
+		if !k.getsDeletion() {
+			k.rest()
+			return
+		}
+		work = k.deleteBackups
 	}
 
 	k.submit(sessionCommand(&logv1.SessionOp{Lock: backup.Lock}), func(resp *logv1.Response) {
@@ -59,7 +63,7 @@ func (k *worker) poll() {
 			return
 		}
 		k.renewLater(k.lockSession)
-		k.nextTask()
+		work()
 	})
 }
 
@@ -121,7 +125,9 @@ func (k *worker) finishLater(task backup.Task, summary *logv1.BackupSummary, com
 
 		var changes []*logv1.InventoryChange
 		if result.BackupId != "" {
-			changes = append(changes, backup.Expect(summary))
+			change := backup.Expect(summary)
+			change.Size = &logv1.RepositorySize{Bytes: summary.Revision, Time: summary.Time}
+			changes = append(changes, change)
 		}
 		k.recordInventory(changes, func() { k.record(task.Finish(result, k.clock().Now), k.nextTask) })
 	})

@@ -13,7 +13,7 @@ import (
 )
 
 // artifactsChecker checks the reference counts of artifacts, including references from earlier specs.
-// An artifact is collected only after an hour without references.
+// An artifact is collected only after an hour without references, and the image of a deploy after its retention.
 //
 // The checker counts again after every entry that changes an artifact.
 type artifactsChecker struct {
@@ -71,7 +71,9 @@ func (ck *artifactsChecker) checkReferences(w *env, state *cluster.State) {
 
 		idle := time.Duration(state.Meta().LoggedTime - a.UnusedSince)
 		hasExpired := IsCollectable(a) && idle >= ArtifactRetention()
-		mayGo := hasExpired || ck.mayHaveDeletion
+		imageRetention := time.Duration(state.Meta().Settings.ImageRetentionMs) * time.Millisecond
+		isOldDeploy := a.References == 0 && IsOfDeploys(a) && idle >= imageRetention
+		mayGo := hasExpired || isOldDeploy || ck.mayHaveDeletion
 		if needed[a.Digest] > 0 || !mayGo {
 			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v",
 				state.Revision(), a.Digest, a.References, idle)

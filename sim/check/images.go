@@ -14,7 +14,7 @@ import (
 )
 
 // imagesChecker checks that a tag names one container image. Only a complete pull moves the tag, and only a
-// user removes it.
+// user or the expiry of a deploy's image removes it.
 //
 // A VM gets the image that its tag names at its creation. updatesChecker checks the images of later generations.
 type imagesChecker struct {
@@ -66,6 +66,10 @@ func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster
 	}
 
 	for _, artifact := range touched {
+		// artifactsChecker checks that such an image was unused for long enough.
+		if IsOfDeploys(artifact) && ck.images[artifact.Digest] == nil {
+			continue
+		}
 		for _, tag := range artifact.GetContainer().GetReferences() {
 			ck.checkTag(w, latest, tag, artifact.Digest)
 		}

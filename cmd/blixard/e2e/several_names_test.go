@@ -31,6 +31,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		"image rm": true, "image delete": true, // print the lines of Docker
 		"cluster accept-disks": true, // needs a restored cluster
 		"kernel upgrade":       true, // needs VMs with outdated kernels
+		"backup delete":        true, // see TestDeletedBackupsFreeTheirSpace
 		"backup run":           true, // see TestBackupOfSeveralNamesPrintsOneTable
 	}
 	for _, step := range []struct{ command, names string }{

@@ -23,7 +23,7 @@ var remedies = []struct{ reasons, advice string }{
 	{"HostLost", "Bring the host back, or [replace the machine](../guides/replace-a-machine.md)."},
 	{"HostDrained", "After the maintenance, run `blixard node uncordon NODE`."},
 	{"HostShutdown NodeShutDown NodeMachineOff", "Turn the machine on when you need it again."},
-	{"DiskFull NodeDiskFull", "Free space on the host. `blixard image prune -a` deletes unused images."},
+	{"DiskFull NodeDiskFull", "Free space on the host. `blixard system df` shows what uses it."},
 	{"DiskHung NodeDiskHung Abandoned RemoveFailed", "Check the disk of the host, and its kernel log."},
 
 	{"Building", "Wait, or follow it with `blixard logs --build -f NAME`."},

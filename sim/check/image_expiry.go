@@ -10,8 +10,8 @@ import (
 
 // The promises of docs/spec/images.md#old-images.
 const (
-	userTagIsKept   = "an image that a user has named does not expire"
-	sessionHoldsAll = "nothing is collected during a deploy, a backup or a restore"
+	UserTagIsKept   = "an image that a user has named does not expire"
+	SessionHoldsAll = "nothing is collected during a deploy, a backup or a restore"
 )
 
 // IsOfDeploys reports whether an image has tags, and deploys have given it all of them.
@@ -53,7 +53,7 @@ func checkTagOwners(w *env, op *logv1.AddContainerOp, old, now *logv1.ArtifactRe
 	for _, tag := range now.GetContainer().GetReferences() {
 		want := isTagOfUser(old, tag) || isTagOfUser(given, tag)
 		if isTagOfUser(now, tag) != want {
-			w.FailRun(userTagIsKept, "index %d: %s is the tag of a user: %t, but the image is {%v}", w.Newest.Index, tag, want, now)
+			w.FailRun(UserTagIsKept, "index %d: %s is the tag of a user: %t, but the image is {%v}", w.Newest.Index, tag, want, now)
 		}
 	}
 }
@@ -61,6 +61,6 @@ func checkTagOwners(w *env, op *logv1.AddContainerOp, old, now *logv1.ArtifactRe
 func checkNoSession(w *env, digest string) {
 	isOpen := func(session *logv1.Session) bool { return !session.Ended && session.Deadline >= w.Newest.Meta.LoggedTime }
 	if newest.Any(w.before, isOpen) {
-		w.FailRun(sessionHoldsAll, "index %d: %.8s is collected during a session", w.Newest.Index, digest)
+		w.FailRun(SessionHoldsAll, "index %d: %.8s is collected during a session", w.Newest.Index, digest)
 	}
 }

@@ -44,6 +44,10 @@ var checkerBugs = []Mutant{
 		Name: "OnlyListedAreCompared", What: "the comparison with the inventory skips a backup that has vanished",
 		Caught: []string{check.LossIsNoticed}, Harder: inProfile("backups"),
 	},
+	{
+		Name: "DeletedBackupIsExpected", What: "a backup stays in the inventory after its deletion on request",
+		Caught: []string{check.DeletionIsNoLoss}, Harder: inProfile("backups"),
+	},
 	// blame
 	{
 		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{check.NotBlamed},
@@ -163,6 +167,14 @@ var checkerBugs = []Mutant{
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
 		Caught: []string{oneImage}, Harder: sim.Containers,
+	},
+	{
+		Name: "DeployTakesTagOfUser", What: "an image of a user expires after a deploy has pulled it too",
+		Caught: []string{check.UserTagIsKept}, Harder: sim.Containers,
+	},
+	{
+		Name: "CollectsDuringSession", What: "unused images are collected during a deploy, a backup or a restore",
+		Caught: []string{check.SessionHoldsAll}, Harder: containersWithSessions,
 	},
 	// kernels
 	{
@@ -404,4 +416,11 @@ var checkerBugs = []Mutant{
 		Name: "WritableLayerCountedInFull", What: "a writable layer reserves its whole size",
 		Caught: []string{layerCounts, atRest}, Harder: sim.Containers,
 	},
+}
+
+// containersWithSessions lets the images of deploys expire soon, while a client keeps sessions open.
+func containersWithSessions(c *sim.Config) {
+	sim.Containers(c)
+	c.Mix.Sessions = true
+	c.Settings.ImageRetentionMs = 10_000
 }

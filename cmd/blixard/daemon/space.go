@@ -104,6 +104,9 @@ func (d *daemon) MeasureFiles(ctx context.Context) (*hostv1.MeasureFilesResponse
 		}
 	}
 	for key, bytes := range sizes {
+		if bytes == 0 { // each copy of a volume has a file in saved, which is usually empty
+			continue
+		}
 		response.Files = append(response.Files, &hostv1.MeasuredFile{Kind: key.kind, Id: strings.ToValidUTF8(key.id, "?"), Bytes: bytes})
 	}
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -24,6 +25,7 @@ services:
     command: [sh, -c, 'cat /version >>/data/versions; exec /serve']
     restart: always
     mem_limit: 64m
+    healthcheck: {test: [CMD, cat, /data/versions], interval: 1s, timeout: 20s, start_period: 1m, start_interval: 500ms}
     volumes: [data:/data]
 volumes:
   data:
@@ -36,6 +38,7 @@ type year struct {
 	hook     *webhook
 	// kernels is the directory in which the servers find their kernel.
 	kernels           string
+	templates         string
 	repository, sheet string
 	composeFile       string
 	// releases has the references of the deployed images, the first one first.
@@ -83,19 +86,25 @@ func TestAYearInService(t *testing.T) {
 }
 
 func startYear(t *testing.T) *year {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a node another boot id")
+	}
 	if installed, _ := filepath.Glob("/lib/modules/*/kernel"); len(installed) > 0 {
 		t.Skip("the servers would prefer the kernel of this machine")
 	}
 
 	y := &year{registry: startRegistry(t), kernels: t.TempDir(), composeFile: filepath.Join(t.TempDir(), "compose.yaml")}
+	y.templates = filepath.Join(t.TempDir(), "templates")
 	installKernel(t, y.kernels, "1")
 	y.Cluster = upForImages(t, 3, func(o *options) {
-		o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_CACHE="+y.kernels) }
+		o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_CACHE="+y.kernels, "BLIXARD_TEMPLATE_DIR="+y.templates) }
 	})
 	y.Must("cluster", "settings", "set", "--image-retention", "10s", "--trash-requested", "10s", "--trash-inferred", "10s")
 	y.hook = y.startWebhook()
 
 	y.repository, y.sheet = y.enableBackups()
+	y.awaitPruning()
+	weakenKey(t, y.repository, y.sheet)
 	y.Must("backup", "enable", "--keep-hours", "0", "--keep-daily", "1", "--keep-weekly", "0", "--keep-monthly", "0")
 	return y
 }
@@ -109,13 +118,14 @@ func (y *year) deployAndBackUp(count int) {
 		putFile(y.t, y.composeFile, strings.ReplaceAll(yearProject, "IMAGE", image))
 
 		// The pruning of the previous night overlaps this deploy.
+		begin := time.Now()
 		y.Must("deploy", "-y", "-p", "shop", "-f", y.composeFile)
 		y.backUp()
-		y.t.Log("release", version, "is deployed and backed up")
+		y.t.Logf("release %s is deployed and backed up after %v", version, time.Since(begin).Round(time.Second))
 	}
 }
 
-// rebootHost shuts down the machine of the VM, and starts it again.
+// rebootHost shuts down the machine of the VM, and starts it with another boot id.
 func (y *year) rebootHost() {
 	y.awaitPruning()
 	host := y.HostOf("app")
@@ -123,8 +133,10 @@ func (y *year) rebootHost() {
 	host.Stop()
 	host.Lose()
 
+	bootID := filepath.Join(y.t.TempDir(), "boot_id")
+	putFile(y.t, bootID, string(orPanic(os.ReadFile("/proc/sys/kernel/random/uuid"))))
+	host.Wrapper = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"`, bootID}
 	host.Start().Await()
-	y.shutDown(host, "--cancel") // as the new boot id of a real machine would
 	y.AwaitReady()
 	y.Await("app", bootTimeout, "runs again", func(vm *logv1.VM, _ string) bool { return vm.Status.Reason == "Running" })
 }
@@ -159,6 +171,7 @@ func (y *year) takeStock() map[string]int {
 		countFiles(stock, node.Name+" ", node.DataDir)
 		countFiles(stock, node.Name+" run ", node.RunDir)
 	}
+	countFiles(stock, "templates ", y.templates)
 	countFiles(stock, "repository ", y.repository)
 
 	// restic packs the same data into more or fewer files, and caches some of them.

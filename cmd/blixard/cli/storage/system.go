@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -140,15 +141,18 @@ func itemTable(space *blixardv1.MeasureSpaceResponse) output.Table {
 // spaceAdvice returns a line for each kind that uses space on some node.
 func spaceAdvice(space *blixardv1.MeasureSpaceResponse) (lines []string) {
 	const format = "  %-16s %s"
+	advice := map[blixardv1.SpaceKind]string{}
 	for _, node := range space.Nodes {
 		for _, usage := range node.Usage {
-			line := fmt.Sprintf(format, spaceTitles[usage.Kind], usage.Advice)
-			if usage.SizeBytes > 0 && !slices.Contains(lines, line) {
-				lines = append(lines, line)
+			if usage.SizeBytes > 0 {
+				advice[usage.Kind] = usage.Advice
 			}
 		}
 	}
 
+	for _, kind := range slices.Sorted(maps.Keys(advice)) {
+		lines = append(lines, fmt.Sprintf(format, spaceTitles[kind], advice[kind]))
+	}
 	if space.RepositorySize != nil {
 		lines = append(lines, fmt.Sprintf(format, "Backups", "'blixard backup delete NAME', or keep fewer: 'blixard backup enable --keep-monthly N'"))
 	}

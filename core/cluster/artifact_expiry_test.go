@@ -95,8 +95,9 @@ func TestNothingIsCollectedDuringASession(t *testing.T) {
 }
 
 func TestIdleLogRecordsTheTimeWhileAnImageWaitsForItsExpiry(t *testing.T) {
-	s := singleNodeScene(t)
+	s := newScene(t, "ant")
 	s.addImage("2", namedByDeploy("app:1"))
+	s.hasImageAfter(2*time.Hour, "app:1") // collects the other files of the scene
 	wantRule(t, "an entry is due after the longest pause", s.CollectDue(s.now+expiryClockStep), false)
 	wantRule(t, "an entry is due after a longer one", s.CollectDue(s.now+expiryClockStep+1), true)
 }

@@ -7,7 +7,7 @@
 //   - Under the name blixard-agent, it is a service of another system, such as NixOS.
 //
 // As process 1 without an image, it prints "blixard-guest: up" and powers off. A host boots it in this
-// way to test a kernel. It is also the program of the VMs of 'blixard volume import' and 'export'.
+// way to test a kernel. It is also the program of the VMs of 'blixard volume import', 'export' and 'check'.
 package main
 
 import (

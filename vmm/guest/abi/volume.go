@@ -19,8 +19,23 @@ const (
 	VolumeDir = "/volume"
 )
 
+// The agent is also the program of a VM that checks a volume. That VM has the volume as the device CheckedDisk, and
+// its image has e2fsck. Standard output gets the messages of e2fsck.
+const (
+	// CheckVolume changes nothing.
+	CheckVolume = "check-volume"
+	// RepairVolume corrects all that it can, and then checks the result.
+	RepairVolume = "repair-volume"
+
+	CheckedDisk      = "checked"
+	CheckerPath      = "/e2fsck"
+	CheckerLibraries = "/libraries"
+)
+
 // The exit codes of these actions that have their own remedies.
 const (
 	ExitVolumeNotEmpty = 3
 	ExitVolumeFull     = 4
+	ExitVolumeDamaged  = 5
+	ExitNoFileSystem   = 6
 )

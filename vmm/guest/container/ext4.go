@@ -138,7 +138,7 @@ func tryReplay(device, dir string) error {
 	if err := unix.Sysinfo(&system); err != nil {
 		return os.NewSyscallError("sysinfo", err)
 	}
-	overlay, err := overlayInMemory(device, int64(system.Freeram)*int64(system.Unit)/4)
+	overlay, err := overlayInMemory(ModulesDir, device, int64(system.Freeram)*int64(system.Unit)/4)
 	if err != nil { // a user's kernel may lack the device mapper
 		return tryWithoutJournal()
 	}

@@ -34,7 +34,7 @@ func mountVolume(device, dir string, uses []use) error {
 			return err
 		}
 
-		overlay, err := overlayInMemory(device, math.MaxInt64)
+		overlay, err := overlayInMemory(ModulesDir, device, math.MaxInt64)
 		if err != nil {
 			return fmt.Errorf("the volume is new or was not unmounted, and needs a temporary overlay: %w", err)
 		}
@@ -182,9 +182,10 @@ type memoryOverlay struct{ device, origin, changes string }
 // overlayPrefix begins the name of each such device.
 const overlayPrefix = "/dev/dm-"
 
-// overlayInMemory returns an overlay of a device that takes at most maxBytes of changes.
-func overlayInMemory(origin string, maxBytes int64) (*memoryOverlay, error) {
-	if err := modprobe.Load(ModulesDir, "loop", "dm-snapshot"); err != nil {
+// overlayInMemory returns an overlay of a device that takes at most maxBytes of changes. modules is the
+// directory of the kernel's modules.
+func overlayInMemory(modules, origin string, maxBytes int64) (*memoryOverlay, error) {
+	if err := modprobe.Load(modules, "loop", "dm-snapshot"); err != nil {
 		return nil, err
 	}
 

@@ -3,7 +3,8 @@
 // The layout of a file system lasts as long as its data, and the volume may move to any host. So the layout depends
 // on the size, and not on the host's mke2fs.conf. mke2fs chooses the size of the journal, the UUID and the hash seed.
 //
-// The host formats only a file that no guest has seen, and never reads a file system that a guest has had.
+// The host formats only a file that no guest has seen. It never mounts or checks a file system that a guest has had:
+// package summary reads its counters, and e2fsck runs in a VM, from CheckerFiles.
 package ext4
 
 import (
@@ -24,9 +25,11 @@ const features = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,extent,64
 	"sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum"
 
 // FindMke2fs returns the path of mke2fs, which is often outside of the PATH of a user without root.
-func FindMke2fs() (path string, ok bool) {
-	for _, name := range []string{"mke2fs", "/usr/sbin/mke2fs", "/sbin/mke2fs"} {
-		if path, err := exec.LookPath(name); err == nil {
+func FindMke2fs() (path string, ok bool) { return findProgram("mke2fs") }
+
+func findProgram(name string) (path string, ok bool) {
+	for _, dir := range []string{"", "/usr/sbin/", "/sbin/"} {
+		if path, err := exec.LookPath(dir + name); err == nil {
 			return path, true
 		}
 	}

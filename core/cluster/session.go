@@ -124,9 +124,10 @@ func (tx *tx) addSessionItem(item *logv1.SessionItem) {
 	tx.putRecord(sessionKey(session.Id), session)
 }
 
-// keepVolumes removes a VM's volumes from all sessions, which makes them permanent.
+// keepVolumes removes a VM's volumes from all sessions, which makes them permanent. A VM that is deleted after its end
+// only borrows them, as that of a check of their file systems does.
 func (tx *tx) keepVolumes(vm *logv1.VM) {
-	if len(vm.Spec.Volumes) == 0 {
+	if len(vm.Spec.Volumes) == 0 || vm.Spec.DeleteAfterEnd {
 		return
 	}
 
@@ -233,6 +234,9 @@ func (tx *tx) removeItem(item *logv1.SessionItem) bool {
 		return resp.Error == nil
 
 	case item.Volume != "":
+		if tx.isBorrowed(item.Uid) {
+			return false
+		}
 		if volume := tx.VolumeByUID(item.Uid); tx.isDeletable(volume) {
 			tx.startVolumeDeletion(volume, tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_TEMPORARY))
 		}
@@ -244,4 +248,14 @@ func (tx *tx) removeItem(item *logv1.SessionItem) bool {
 		tx.deleteSecret(item.Secret)
 	}
 	return true
+}
+
+// isBorrowed reports whether a VM that is deleted after its end holds the volume with a uid.
+func (s *State) isBorrowed(volume string) bool {
+	for vm := range s.VolumeUses(volume) {
+		if vm.Spec.DeleteAfterEnd {
+			return true
+		}
+	}
+	return false
 }

@@ -93,6 +93,27 @@ func TestSessionDeletesUnusedVolumes(t *testing.T) {
 	}
 }
 
+func TestSessionDeletesAVolumeAfterItsTemporaryVM(t *testing.T) {
+	s := equippedScene(t)
+	id := s.openSession()
+	s.acceptIn(id, volumeOp("scratch", 30, "ant"))
+	spec := specWithVolumes("scratch")
+	spec.DeleteAfterEnd = true
+	spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.accept(createCmd("check", spec))
+
+	s.expireSessions()
+	if s.Volume("scratch").IsDeleting() {
+		t.Fatal("the volume is deleted while the VM uses it")
+	}
+
+	s.deleteAndAck("check")
+	s.expireSessions()
+	if v := s.Volume("scratch"); v != nil && !v.IsDeleting() {
+		t.Error("the volume stays")
+	}
+}
+
 // acceptIn sends a request whose result belongs to a session.
 func (s *scene) acceptIn(session uint64, op proto.Message) *logv1.Response {
 	s.t.Helper()

@@ -169,6 +169,8 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		}
 	}
 
+	token.LifetimeMs = (token.Deadline - tx.meta.LoggedTime) / record.Millisecond
+
 	tx.putRecord(tokenPrefix+token.Hash, token)
 	tx.addEvent(vocab.EventTokenCreated, "", "", record.DescribeToken(token))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: token}}

@@ -57,6 +57,7 @@ func TestTokenHasOnlyTheFieldsOfItsKind(t *testing.T) {
 		want.Hash = op.Hash
 		want.Id = s.index
 		want.Creator = "alice"
+		want.LifetimeMs = 3_600_000
 		want.Deadline = s.now + uint64(time.Hour)
 		want.ExpireTime = timestamppb.New(s.wallTime().AsTime().Add(time.Hour))
 		wantProto(t, got, want)

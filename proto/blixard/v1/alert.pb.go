@@ -31,7 +31,9 @@ type Alert struct {
 	// The problem, for people.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	// The next step, for people.
-	Advice        string `protobuf:"bytes,4,opt,name=advice,proto3" json:"advice,omitempty"`
+	Advice string `protobuf:"bytes,4,opt,name=advice,proto3" json:"advice,omitempty"`
+	// Only from ListAlerts: the problem is still too new for the webhook. Restarts and deploys cause such problems.
+	Pending       bool `protobuf:"varint,5,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -92,6 +94,13 @@ func (x *Alert) GetAdvice() string {
 		return x.Advice
 	}
 	return ""
+}
+
+func (x *Alert) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
 }
 
 // WebhookMessage is the JSON body of a POST request to the webhook. A message may arrive more than once.
@@ -349,12 +358,13 @@ var File_blixard_v1_alert_proto protoreflect.FileDescriptor
 const file_blixard_v1_alert_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/alert.proto\x12\n" +
-	"blixard.v1\"g\n" +
+	"blixard.v1\"\x81\x01\n" +
 	"\x05Alert\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x16\n" +
-	"\x06advice\x18\x04 \x01(\tR\x06advice\"\x9d\x01\n" +
+	"\x06advice\x18\x04 \x01(\tR\x06advice\x12\x18\n" +
+	"\apending\x18\x05 \x01(\bR\apending\"\x9d\x01\n" +
 	"\x0eWebhookMessage\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x1d\n" +
 	"\n" +

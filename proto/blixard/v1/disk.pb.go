@@ -466,8 +466,10 @@ type WriteVolumeOptions struct {
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The VM that will use the volume.
 	VmSpec *VMSpec `protobuf:"bytes,4,opt,name=vm_spec,json=vmSpec,proto3" json:"vm_spec,omitempty"`
-	// Delete the volume with this session, unless a VM uses it by then.
-	Session       uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
+	// Delete the volume with this session, unless a VM without delete_after_end uses it by then.
+	Session uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
+	// As VM.project.
+	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -535,6 +537,13 @@ func (x *WriteVolumeOptions) GetSession() uint64 {
 		return x.Session
 	}
 	return 0
+}
+
+func (x *WriteVolumeOptions) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // OrphanedDisk is data that no VM uses: either nobody has deleted it, or it is in the trash.
@@ -1009,14 +1018,15 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"x\n" +
 	"\x12WriteVolumeRequest\x128\n" +
 	"\aoptions\x18\x01 \x01(\v2\x1e.blixard.v1.WriteVolumeOptionsR\aoptions\x12(\n" +
-	"\x04data\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"\xa2\x01\n" +
+	"\x04data\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataR\x04data\"\xbd\x01\n" +
 	"\x12WriteVolumeOptions\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
 	"\avm_spec\x18\x04 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\x12\x18\n" +
-	"\asession\x18\x05 \x01(\x04R\asession\"\xa1\x03\n" +
+	"\asession\x18\x05 \x01(\x04R\asession\x12\x19\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xa1\x03\n" +
 	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +

@@ -494,7 +494,9 @@ type VolumeStatus struct {
 	SizeBytes uint64        `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Users     []*VolumeUser `protobuf:"bytes,5,rep,name=users,proto3" json:"users,omitempty"`
 	// Unset if the volume has never had more than one copy.
-	Replication   *Replication `protobuf:"bytes,6,opt,name=replication,proto3" json:"replication,omitempty"`
+	Replication *Replication `protobuf:"bytes,6,opt,name=replication,proto3" json:"replication,omitempty"`
+	// Only if the request has set measure. Unset: the host has not answered, or the volume has no file.
+	Content       *VolumeContent `protobuf:"bytes,7,opt,name=content,proto3" json:"content,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -571,6 +573,231 @@ func (x *VolumeStatus) GetReplication() *Replication {
 	return nil
 }
 
+func (x *VolumeStatus) GetContent() *VolumeContent {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+// VolumeContent is what a host has read from the file of a volume. A guest can write anything there.
+type VolumeContent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ext4 file systems of the whole disk or of its partitions, at most 16. Other kinds are not listed.
+	FileSystems   []*FileSystem `protobuf:"bytes,1,rep,name=file_systems,json=fileSystems,proto3" json:"file_systems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeContent) Reset() {
+	*x = VolumeContent{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeContent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeContent) ProtoMessage() {}
+
+func (x *VolumeContent) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeContent.ProtoReflect.Descriptor instead.
+func (*VolumeContent) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VolumeContent) GetFileSystems() []*FileSystem {
+	if x != nil {
+		return x.FileSystems
+	}
+	return nil
+}
+
+// FileSystem has the counters of an ext4 file system. A running guest writes them about a minute after a change.
+type FileSystem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of the partition, from 1; 0: the whole disk.
+	Partition uint32 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The space that files use.
+	UsedBytes uint64 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	// The space that files can still get, without the reserves for root and for the kernel.
+	AvailableBytes uint64 `protobuf:"varint,3,opt,name=available_bytes,json=availableBytes,proto3" json:"available_bytes,omitempty"`
+	// The number of files and directories.
+	UsedInodes uint64 `protobuf:"varint,4,opt,name=used_inodes,json=usedInodes,proto3" json:"used_inodes,omitempty"`
+	// The number of files and directories that can still be created.
+	AvailableInodes uint64 `protobuf:"varint,5,opt,name=available_inodes,json=availableInodes,proto3" json:"available_inodes,omitempty"`
+	// A kernel has recorded an error that no repair has cleared, or the superblock is invalid. The counters may be 0 then.
+	Damaged       bool `protobuf:"varint,6,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileSystem) Reset() {
+	*x = FileSystem{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileSystem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileSystem) ProtoMessage() {}
+
+func (x *FileSystem) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileSystem.ProtoReflect.Descriptor instead.
+func (*FileSystem) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *FileSystem) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *FileSystem) GetUsedBytes() uint64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *FileSystem) GetAvailableBytes() uint64 {
+	if x != nil {
+		return x.AvailableBytes
+	}
+	return 0
+}
+
+func (x *FileSystem) GetUsedInodes() uint64 {
+	if x != nil {
+		return x.UsedInodes
+	}
+	return 0
+}
+
+func (x *FileSystem) GetAvailableInodes() uint64 {
+	if x != nil {
+		return x.AvailableInodes
+	}
+	return 0
+}
+
+func (x *FileSystem) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
+type GetCheckerImageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCheckerImageRequest) Reset() {
+	*x = GetCheckerImageRequest{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCheckerImageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCheckerImageRequest) ProtoMessage() {}
+
+func (x *GetCheckerImageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCheckerImageRequest.ProtoReflect.Descriptor instead.
+func (*GetCheckerImageRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{5}
+}
+
+type GetCheckerImageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For ImageService.ImportImage.
+	Archive       []byte `protobuf:"bytes,1,opt,name=archive,proto3" json:"archive,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCheckerImageResponse) Reset() {
+	*x = GetCheckerImageResponse{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCheckerImageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCheckerImageResponse) ProtoMessage() {}
+
+func (x *GetCheckerImageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCheckerImageResponse.ProtoReflect.Descriptor instead.
+func (*GetCheckerImageResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetCheckerImageResponse) GetArchive() []byte {
+	if x != nil {
+		return x.Archive
+	}
+	return nil
+}
+
 // Replication is the state of the copies of a volume.
 type Replication struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -590,7 +817,7 @@ type Replication struct {
 
 func (x *Replication) Reset() {
 	*x = Replication{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -602,7 +829,7 @@ func (x *Replication) String() string {
 func (*Replication) ProtoMessage() {}
 
 func (x *Replication) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -615,7 +842,7 @@ func (x *Replication) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replication.ProtoReflect.Descriptor instead.
 func (*Replication) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Replication) GetWantedCopies() uint32 {
@@ -686,7 +913,7 @@ type VolumeCopy struct {
 
 func (x *VolumeCopy) Reset() {
 	*x = VolumeCopy{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +925,7 @@ func (x *VolumeCopy) String() string {
 func (*VolumeCopy) ProtoMessage() {}
 
 func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +938,7 @@ func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
 func (*VolumeCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeCopy) GetNode() string {
@@ -811,7 +1038,7 @@ type VolumeRegion struct {
 
 func (x *VolumeRegion) Reset() {
 	*x = VolumeRegion{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +1050,7 @@ func (x *VolumeRegion) String() string {
 func (*VolumeRegion) ProtoMessage() {}
 
 func (x *VolumeRegion) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +1063,7 @@ func (x *VolumeRegion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRegion.ProtoReflect.Descriptor instead.
 func (*VolumeRegion) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VolumeRegion) GetOffsetBytes() uint64 {
@@ -866,7 +1093,7 @@ type VolumeUser struct {
 
 func (x *VolumeUser) Reset() {
 	*x = VolumeUser{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +1105,7 @@ func (x *VolumeUser) String() string {
 func (*VolumeUser) ProtoMessage() {}
 
 func (x *VolumeUser) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +1118,7 @@ func (x *VolumeUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeUser.ProtoReflect.Descriptor instead.
 func (*VolumeUser) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeUser) GetVm() string {
@@ -925,7 +1152,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1164,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1177,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateVolumeRequest) GetRequestId() string {
@@ -1006,14 +1233,16 @@ type GetVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Return the local state of the server, which may be out of date.
-	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Ask the host for VolumeStatus.content, and wait up to 2 s for it.
+	Measure       bool `protobuf:"varint,3,opt,name=measure,proto3" json:"measure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetVolumeRequest) Reset() {
 	*x = GetVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1254,7 @@ func (x *GetVolumeRequest) String() string {
 func (*GetVolumeRequest) ProtoMessage() {}
 
 func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1267,7 @@ func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*GetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetVolumeRequest) GetName() string {
@@ -1055,6 +1284,13 @@ func (x *GetVolumeRequest) GetStale() bool {
 	return false
 }
 
+func (x *GetVolumeRequest) GetMeasure() bool {
+	if x != nil {
+		return x.Measure
+	}
+	return false
+}
+
 type ListVolumesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The largest number of results on one page, at most 1000 (default 1000).
@@ -1063,14 +1299,16 @@ type ListVolumesRequest struct {
 	// Only volumes with all of these labels.
 	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Return the local state of the server, which may be out of date.
-	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Ask the hosts for VolumeStatus.content, and wait up to 2 s for them.
+	Measure       bool `protobuf:"varint,5,opt,name=measure,proto3" json:"measure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1320,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1333,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListVolumesRequest) GetPageSize() uint32 {
@@ -1126,6 +1364,13 @@ func (x *ListVolumesRequest) GetStale() bool {
 	return false
 }
 
+func (x *ListVolumesRequest) GetMeasure() bool {
+	if x != nil {
+		return x.Measure
+	}
+	return false
+}
+
 type ListVolumesResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Volumes []*Volume              `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
@@ -1141,7 +1386,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1398,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1411,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -1215,7 +1460,7 @@ type OrphanedVolume struct {
 
 func (x *OrphanedVolume) Reset() {
 	*x = OrphanedVolume{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1472,7 @@ func (x *OrphanedVolume) String() string {
 func (*OrphanedVolume) ProtoMessage() {}
 
 func (x *OrphanedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1485,7 @@ func (x *OrphanedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanedVolume.ProtoReflect.Descriptor instead.
 func (*OrphanedVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *OrphanedVolume) GetId() string {
@@ -1291,7 +1536,7 @@ type UpdateVolumeRequest struct {
 
 func (x *UpdateVolumeRequest) Reset() {
 	*x = UpdateVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_v1_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1548,7 @@ func (x *UpdateVolumeRequest) String() string {
 func (*UpdateVolumeRequest) ProtoMessage() {}
 
 func (x *UpdateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_v1_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1561,7 @@ func (x *UpdateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UpdateVolumeRequest) GetRequestId() string {
@@ -1398,7 +1643,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_v1_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1655,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_v1_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1668,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RecoverVolumeRequest) GetRequestId() string {
@@ -1480,7 +1725,7 @@ type VerifyVolumeRequest struct {
 
 func (x *VerifyVolumeRequest) Reset() {
 	*x = VerifyVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[14]
+	mi := &file_blixard_v1_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1492,7 +1737,7 @@ func (x *VerifyVolumeRequest) String() string {
 func (*VerifyVolumeRequest) ProtoMessage() {}
 
 func (x *VerifyVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[14]
+	mi := &file_blixard_v1_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1505,7 +1750,7 @@ func (x *VerifyVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyVolumeRequest.ProtoReflect.Descriptor instead.
 func (*VerifyVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VerifyVolumeRequest) GetRequestId() string {
@@ -1552,7 +1797,7 @@ type RepairVolumeRequest struct {
 
 func (x *RepairVolumeRequest) Reset() {
 	*x = RepairVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[15]
+	mi := &file_blixard_v1_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1564,7 +1809,7 @@ func (x *RepairVolumeRequest) String() string {
 func (*RepairVolumeRequest) ProtoMessage() {}
 
 func (x *RepairVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[15]
+	mi := &file_blixard_v1_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1577,7 +1822,7 @@ func (x *RepairVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RepairVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RepairVolumeRequest) GetRequestId() string {
@@ -1636,7 +1881,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[16]
+	mi := &file_blixard_v1_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1893,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[16]
+	mi := &file_blixard_v1_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1906,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteVolumeRequest) GetRequestId() string {
@@ -1729,7 +1974,7 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x120\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x18.blixard.v1.VolumeFormatR\x06format\x12\x16\n" +
 	"\x06copies\x18\x03 \x01(\rR\x06copies\x12\x17\n" +
-	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xf3\x01\n" +
+	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\"\xa8\x02\n" +
 	"\fVolumeStatus\x12-\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x17.blixard.v1.VolumePhaseR\x05phase\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -1737,7 +1982,23 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\x12,\n" +
 	"\x05users\x18\x05 \x03(\v2\x16.blixard.v1.VolumeUserR\x05users\x129\n" +
-	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xc5\x01\n" +
+	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\x123\n" +
+	"\acontent\x18\a \x01(\v2\x19.blixard.v1.VolumeContentR\acontent\"J\n" +
+	"\rVolumeContent\x129\n" +
+	"\ffile_systems\x18\x01 \x03(\v2\x16.blixard.v1.FileSystemR\vfileSystems\"\xd8\x01\n" +
+	"\n" +
+	"FileSystem\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12'\n" +
+	"\x0favailable_bytes\x18\x03 \x01(\x04R\x0eavailableBytes\x12\x1f\n" +
+	"\vused_inodes\x18\x04 \x01(\x04R\n" +
+	"usedInodes\x12)\n" +
+	"\x10available_inodes\x18\x05 \x01(\x04R\x0favailableInodes\x12\x18\n" +
+	"\adamaged\x18\x06 \x01(\bR\adamaged\"\x18\n" +
+	"\x16GetCheckerImageRequest\"3\n" +
+	"\x17GetCheckerImageResponse\x12\x18\n" +
+	"\aarchive\x18\x01 \x01(\fR\aarchive\"\xc5\x01\n" +
 	"\vReplication\x12#\n" +
 	"\rwanted_copies\x18\x01 \x01(\rR\fwantedCopies\x12.\n" +
 	"\x06copies\x18\x02 \x03(\v2\x16.blixard.v1.VolumeCopyR\x06copies\x12\x1d\n" +
@@ -1784,16 +2045,18 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
 	"\x10GetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xe5\x01\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x18\n" +
+	"\ameasure\x18\x03 \x01(\bR\ameasure\"\xff\x01\n" +
 	"\x12ListVolumesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\x12B\n" +
 	"\x06labels\x18\x03 \x03(\v2*.blixard.v1.ListVolumesRequest.LabelsEntryR\x06labels\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale\x1a9\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x18\n" +
+	"\ameasure\x18\x05 \x01(\bR\ameasure\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xce\x01\n" +
@@ -1884,7 +2147,7 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x11COPY_STATE_ABSENT\x10\x04\x12\x15\n" +
 	"\x11COPY_STATE_FAILED\x10\x05\x12\x17\n" +
 	"\x13COPY_STATE_REMOVING\x10\x06\x12\x17\n" +
-	"\x13COPY_STATE_OUTDATED\x10\a2\xc8\x04\n" +
+	"\x13COPY_STATE_OUTDATED\x10\a2\xa9\x05\n" +
 	"\rVolumeService\x12C\n" +
 	"\fCreateVolume\x12\x1f.blixard.v1.CreateVolumeRequest\x1a\x12.blixard.v1.Volume\x12B\n" +
 	"\tGetVolume\x12\x1c.blixard.v1.GetVolumeRequest\x1a\x12.blixard.v1.Volume\"\x03\x90\x02\x01\x12S\n" +
@@ -1893,7 +2156,8 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\rRecoverVolume\x12 .blixard.v1.RecoverVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
 	"\fVerifyVolume\x12\x1f.blixard.v1.VerifyVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
 	"\fRepairVolume\x12\x1f.blixard.v1.RepairVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
-	"\fDeleteVolume\x12\x1f.blixard.v1.DeleteVolumeRequest\x1a\x12.blixard.v1.VolumeB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\fDeleteVolume\x12\x1f.blixard.v1.DeleteVolumeRequest\x1a\x12.blixard.v1.Volume\x12_\n" +
+	"\x0fGetCheckerImage\x12\".blixard.v1.GetCheckerImageRequest\x1a#.blixard.v1.GetCheckerImageResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_volume_proto_rawDescOnce sync.Once
@@ -1908,83 +2172,91 @@ func file_blixard_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_blixard_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_blixard_v1_volume_proto_goTypes = []any{
-	(VolumeFormat)(0),             // 0: blixard.v1.VolumeFormat
-	(VolumePhase)(0),              // 1: blixard.v1.VolumePhase
-	(CopyObstacle)(0),             // 2: blixard.v1.CopyObstacle
-	(CopyState)(0),                // 3: blixard.v1.CopyState
-	(*Volume)(nil),                // 4: blixard.v1.Volume
-	(*VolumeSpec)(nil),            // 5: blixard.v1.VolumeSpec
-	(*VolumeStatus)(nil),          // 6: blixard.v1.VolumeStatus
-	(*Replication)(nil),           // 7: blixard.v1.Replication
-	(*VolumeCopy)(nil),            // 8: blixard.v1.VolumeCopy
-	(*VolumeRegion)(nil),          // 9: blixard.v1.VolumeRegion
-	(*VolumeUser)(nil),            // 10: blixard.v1.VolumeUser
-	(*CreateVolumeRequest)(nil),   // 11: blixard.v1.CreateVolumeRequest
-	(*GetVolumeRequest)(nil),      // 12: blixard.v1.GetVolumeRequest
-	(*ListVolumesRequest)(nil),    // 13: blixard.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),   // 14: blixard.v1.ListVolumesResponse
-	(*OrphanedVolume)(nil),        // 15: blixard.v1.OrphanedVolume
-	(*UpdateVolumeRequest)(nil),   // 16: blixard.v1.UpdateVolumeRequest
-	(*RecoverVolumeRequest)(nil),  // 17: blixard.v1.RecoverVolumeRequest
-	(*VerifyVolumeRequest)(nil),   // 18: blixard.v1.VerifyVolumeRequest
-	(*RepairVolumeRequest)(nil),   // 19: blixard.v1.RepairVolumeRequest
-	(*DeleteVolumeRequest)(nil),   // 20: blixard.v1.DeleteVolumeRequest
-	nil,                           // 21: blixard.v1.Volume.LabelsEntry
-	nil,                           // 22: blixard.v1.Volume.AnnotationsEntry
-	nil,                           // 23: blixard.v1.CreateVolumeRequest.LabelsEntry
-	nil,                           // 24: blixard.v1.CreateVolumeRequest.AnnotationsEntry
-	nil,                           // 25: blixard.v1.ListVolumesRequest.LabelsEntry
-	nil,                           // 26: blixard.v1.UpdateVolumeRequest.LabelsEntry
-	nil,                           // 27: blixard.v1.UpdateVolumeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(VolumeFormat)(0),               // 0: blixard.v1.VolumeFormat
+	(VolumePhase)(0),                // 1: blixard.v1.VolumePhase
+	(CopyObstacle)(0),               // 2: blixard.v1.CopyObstacle
+	(CopyState)(0),                  // 3: blixard.v1.CopyState
+	(*Volume)(nil),                  // 4: blixard.v1.Volume
+	(*VolumeSpec)(nil),              // 5: blixard.v1.VolumeSpec
+	(*VolumeStatus)(nil),            // 6: blixard.v1.VolumeStatus
+	(*VolumeContent)(nil),           // 7: blixard.v1.VolumeContent
+	(*FileSystem)(nil),              // 8: blixard.v1.FileSystem
+	(*GetCheckerImageRequest)(nil),  // 9: blixard.v1.GetCheckerImageRequest
+	(*GetCheckerImageResponse)(nil), // 10: blixard.v1.GetCheckerImageResponse
+	(*Replication)(nil),             // 11: blixard.v1.Replication
+	(*VolumeCopy)(nil),              // 12: blixard.v1.VolumeCopy
+	(*VolumeRegion)(nil),            // 13: blixard.v1.VolumeRegion
+	(*VolumeUser)(nil),              // 14: blixard.v1.VolumeUser
+	(*CreateVolumeRequest)(nil),     // 15: blixard.v1.CreateVolumeRequest
+	(*GetVolumeRequest)(nil),        // 16: blixard.v1.GetVolumeRequest
+	(*ListVolumesRequest)(nil),      // 17: blixard.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),     // 18: blixard.v1.ListVolumesResponse
+	(*OrphanedVolume)(nil),          // 19: blixard.v1.OrphanedVolume
+	(*UpdateVolumeRequest)(nil),     // 20: blixard.v1.UpdateVolumeRequest
+	(*RecoverVolumeRequest)(nil),    // 21: blixard.v1.RecoverVolumeRequest
+	(*VerifyVolumeRequest)(nil),     // 22: blixard.v1.VerifyVolumeRequest
+	(*RepairVolumeRequest)(nil),     // 23: blixard.v1.RepairVolumeRequest
+	(*DeleteVolumeRequest)(nil),     // 24: blixard.v1.DeleteVolumeRequest
+	nil,                             // 25: blixard.v1.Volume.LabelsEntry
+	nil,                             // 26: blixard.v1.Volume.AnnotationsEntry
+	nil,                             // 27: blixard.v1.CreateVolumeRequest.LabelsEntry
+	nil,                             // 28: blixard.v1.CreateVolumeRequest.AnnotationsEntry
+	nil,                             // 29: blixard.v1.ListVolumesRequest.LabelsEntry
+	nil,                             // 30: blixard.v1.UpdateVolumeRequest.LabelsEntry
+	nil,                             // 31: blixard.v1.UpdateVolumeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),   // 32: google.protobuf.Timestamp
 }
 var file_blixard_v1_volume_proto_depIdxs = []int32{
-	21, // 0: blixard.v1.Volume.labels:type_name -> blixard.v1.Volume.LabelsEntry
-	22, // 1: blixard.v1.Volume.annotations:type_name -> blixard.v1.Volume.AnnotationsEntry
-	28, // 2: blixard.v1.Volume.create_time:type_name -> google.protobuf.Timestamp
+	25, // 0: blixard.v1.Volume.labels:type_name -> blixard.v1.Volume.LabelsEntry
+	26, // 1: blixard.v1.Volume.annotations:type_name -> blixard.v1.Volume.AnnotationsEntry
+	32, // 2: blixard.v1.Volume.create_time:type_name -> google.protobuf.Timestamp
 	5,  // 3: blixard.v1.Volume.spec:type_name -> blixard.v1.VolumeSpec
 	6,  // 4: blixard.v1.Volume.status:type_name -> blixard.v1.VolumeStatus
 	0,  // 5: blixard.v1.VolumeSpec.format:type_name -> blixard.v1.VolumeFormat
 	1,  // 6: blixard.v1.VolumeStatus.phase:type_name -> blixard.v1.VolumePhase
-	10, // 7: blixard.v1.VolumeStatus.users:type_name -> blixard.v1.VolumeUser
-	7,  // 8: blixard.v1.VolumeStatus.replication:type_name -> blixard.v1.Replication
-	8,  // 9: blixard.v1.Replication.copies:type_name -> blixard.v1.VolumeCopy
-	3,  // 10: blixard.v1.VolumeCopy.state:type_name -> blixard.v1.CopyState
-	2,  // 11: blixard.v1.VolumeCopy.obstacle:type_name -> blixard.v1.CopyObstacle
-	28, // 12: blixard.v1.VolumeCopy.verify_time:type_name -> google.protobuf.Timestamp
-	9,  // 13: blixard.v1.VolumeCopy.differences:type_name -> blixard.v1.VolumeRegion
-	23, // 14: blixard.v1.CreateVolumeRequest.labels:type_name -> blixard.v1.CreateVolumeRequest.LabelsEntry
-	24, // 15: blixard.v1.CreateVolumeRequest.annotations:type_name -> blixard.v1.CreateVolumeRequest.AnnotationsEntry
-	5,  // 16: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
-	25, // 17: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
-	4,  // 18: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
-	15, // 19: blixard.v1.ListVolumesResponse.orphaned_volumes:type_name -> blixard.v1.OrphanedVolume
-	5,  // 20: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
-	26, // 21: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
-	27, // 22: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry
-	11, // 23: blixard.v1.VolumeService.CreateVolume:input_type -> blixard.v1.CreateVolumeRequest
-	12, // 24: blixard.v1.VolumeService.GetVolume:input_type -> blixard.v1.GetVolumeRequest
-	13, // 25: blixard.v1.VolumeService.ListVolumes:input_type -> blixard.v1.ListVolumesRequest
-	16, // 26: blixard.v1.VolumeService.UpdateVolume:input_type -> blixard.v1.UpdateVolumeRequest
-	17, // 27: blixard.v1.VolumeService.RecoverVolume:input_type -> blixard.v1.RecoverVolumeRequest
-	18, // 28: blixard.v1.VolumeService.VerifyVolume:input_type -> blixard.v1.VerifyVolumeRequest
-	19, // 29: blixard.v1.VolumeService.RepairVolume:input_type -> blixard.v1.RepairVolumeRequest
-	20, // 30: blixard.v1.VolumeService.DeleteVolume:input_type -> blixard.v1.DeleteVolumeRequest
-	4,  // 31: blixard.v1.VolumeService.CreateVolume:output_type -> blixard.v1.Volume
-	4,  // 32: blixard.v1.VolumeService.GetVolume:output_type -> blixard.v1.Volume
-	14, // 33: blixard.v1.VolumeService.ListVolumes:output_type -> blixard.v1.ListVolumesResponse
-	4,  // 34: blixard.v1.VolumeService.UpdateVolume:output_type -> blixard.v1.Volume
-	4,  // 35: blixard.v1.VolumeService.RecoverVolume:output_type -> blixard.v1.Volume
-	4,  // 36: blixard.v1.VolumeService.VerifyVolume:output_type -> blixard.v1.Volume
-	4,  // 37: blixard.v1.VolumeService.RepairVolume:output_type -> blixard.v1.Volume
-	4,  // 38: blixard.v1.VolumeService.DeleteVolume:output_type -> blixard.v1.Volume
-	31, // [31:39] is the sub-list for method output_type
-	23, // [23:31] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	14, // 7: blixard.v1.VolumeStatus.users:type_name -> blixard.v1.VolumeUser
+	11, // 8: blixard.v1.VolumeStatus.replication:type_name -> blixard.v1.Replication
+	7,  // 9: blixard.v1.VolumeStatus.content:type_name -> blixard.v1.VolumeContent
+	8,  // 10: blixard.v1.VolumeContent.file_systems:type_name -> blixard.v1.FileSystem
+	12, // 11: blixard.v1.Replication.copies:type_name -> blixard.v1.VolumeCopy
+	3,  // 12: blixard.v1.VolumeCopy.state:type_name -> blixard.v1.CopyState
+	2,  // 13: blixard.v1.VolumeCopy.obstacle:type_name -> blixard.v1.CopyObstacle
+	32, // 14: blixard.v1.VolumeCopy.verify_time:type_name -> google.protobuf.Timestamp
+	13, // 15: blixard.v1.VolumeCopy.differences:type_name -> blixard.v1.VolumeRegion
+	27, // 16: blixard.v1.CreateVolumeRequest.labels:type_name -> blixard.v1.CreateVolumeRequest.LabelsEntry
+	28, // 17: blixard.v1.CreateVolumeRequest.annotations:type_name -> blixard.v1.CreateVolumeRequest.AnnotationsEntry
+	5,  // 18: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
+	29, // 19: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
+	4,  // 20: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
+	19, // 21: blixard.v1.ListVolumesResponse.orphaned_volumes:type_name -> blixard.v1.OrphanedVolume
+	5,  // 22: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
+	30, // 23: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
+	31, // 24: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry
+	15, // 25: blixard.v1.VolumeService.CreateVolume:input_type -> blixard.v1.CreateVolumeRequest
+	16, // 26: blixard.v1.VolumeService.GetVolume:input_type -> blixard.v1.GetVolumeRequest
+	17, // 27: blixard.v1.VolumeService.ListVolumes:input_type -> blixard.v1.ListVolumesRequest
+	20, // 28: blixard.v1.VolumeService.UpdateVolume:input_type -> blixard.v1.UpdateVolumeRequest
+	21, // 29: blixard.v1.VolumeService.RecoverVolume:input_type -> blixard.v1.RecoverVolumeRequest
+	22, // 30: blixard.v1.VolumeService.VerifyVolume:input_type -> blixard.v1.VerifyVolumeRequest
+	23, // 31: blixard.v1.VolumeService.RepairVolume:input_type -> blixard.v1.RepairVolumeRequest
+	24, // 32: blixard.v1.VolumeService.DeleteVolume:input_type -> blixard.v1.DeleteVolumeRequest
+	9,  // 33: blixard.v1.VolumeService.GetCheckerImage:input_type -> blixard.v1.GetCheckerImageRequest
+	4,  // 34: blixard.v1.VolumeService.CreateVolume:output_type -> blixard.v1.Volume
+	4,  // 35: blixard.v1.VolumeService.GetVolume:output_type -> blixard.v1.Volume
+	18, // 36: blixard.v1.VolumeService.ListVolumes:output_type -> blixard.v1.ListVolumesResponse
+	4,  // 37: blixard.v1.VolumeService.UpdateVolume:output_type -> blixard.v1.Volume
+	4,  // 38: blixard.v1.VolumeService.RecoverVolume:output_type -> blixard.v1.Volume
+	4,  // 39: blixard.v1.VolumeService.VerifyVolume:output_type -> blixard.v1.Volume
+	4,  // 40: blixard.v1.VolumeService.RepairVolume:output_type -> blixard.v1.Volume
+	4,  // 41: blixard.v1.VolumeService.DeleteVolume:output_type -> blixard.v1.Volume
+	10, // 42: blixard.v1.VolumeService.GetCheckerImage:output_type -> blixard.v1.GetCheckerImageResponse
+	34, // [34:43] is the sub-list for method output_type
+	25, // [25:34] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_volume_proto_init() }
@@ -1998,7 +2270,7 @@ func file_blixard_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_volume_proto_rawDesc), len(file_blixard_v1_volume_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   24,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -604,7 +604,9 @@ type Token struct {
 	// A server refuses the token once its wall clock has passed this time.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// The principal that created the token.
-	Creator       string `protobuf:"bytes,9,opt,name=creator,proto3" json:"creator,omitempty"`
+	Creator string `protobuf:"bytes,9,opt,name=creator,proto3" json:"creator,omitempty"`
+	// The time from the creation to the deadline, in milliseconds.
+	LifetimeMs    uint64 `protobuf:"varint,10,opt,name=lifetime_ms,json=lifetimeMs,proto3" json:"lifetime_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -700,6 +702,13 @@ func (x *Token) GetCreator() string {
 		return x.Creator
 	}
 	return ""
+}
+
+func (x *Token) GetLifetimeMs() uint64 {
+	if x != nil {
+		return x.LifetimeMs
+	}
+	return 0
 }
 
 type CreateTokenOp struct {
@@ -1209,7 +1218,7 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"\xc2\x02\n" +
+	"createTime\"\xe3\x02\n" +
 	"\x05Token\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\tR\x04hash\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12-\n" +
@@ -1220,7 +1229,10 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\bdeadline\x18\a \x01(\x04R\bdeadline\x12;\n" +
 	"\vexpire_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"expireTime\x12\x18\n" +
-	"\acreator\x18\t \x01(\tR\acreator\"\xe8\x01\n" +
+	"\acreator\x18\t \x01(\tR\acreator\x12\x1f\n" +
+	"\vlifetime_ms\x18\n" +
+	" \x01(\x04R\n" +
+	"lifetimeMs\"\xe8\x01\n" +
 	"\rCreateTokenOp\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\tR\x04hash\x12-\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x19.blixard.log.v1.TokenKindR\x04kind\x12\x12\n" +

@@ -56,6 +56,9 @@ const (
 	// VolumeServiceDeleteVolumeProcedure is the fully-qualified name of the VolumeService's
 	// DeleteVolume RPC.
 	VolumeServiceDeleteVolumeProcedure = "/blixard.v1.VolumeService/DeleteVolume"
+	// VolumeServiceGetCheckerImageProcedure is the fully-qualified name of the VolumeService's
+	// GetCheckerImage RPC.
+	VolumeServiceGetCheckerImageProcedure = "/blixard.v1.VolumeService/GetCheckerImage"
 )
 
 // VolumeServiceClient is a client for the blixard.v1.VolumeService service.
@@ -80,6 +83,9 @@ type VolumeServiceClient interface {
 	RepairVolume(context.Context, *v1.RepairVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
+	// GetCheckerImage returns a container image with the server's e2fsck, in which a VM can check a file system.
+	// FAILED_PRECONDITION: the server lacks e2fsck.
+	GetCheckerImage(context.Context, *v1.GetCheckerImageRequest) (*v1.GetCheckerImageResponse, error)
 }
 
 // NewVolumeServiceClient constructs a client for the blixard.v1.VolumeService service. By default,
@@ -143,19 +149,27 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(volumeServiceMethods.ByName("DeleteVolume")),
 			connect.WithClientOptions(opts...),
 		),
+		getCheckerImage: connect.NewClient[v1.GetCheckerImageRequest, v1.GetCheckerImageResponse](
+			httpClient,
+			baseURL+VolumeServiceGetCheckerImageProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("GetCheckerImage")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // volumeServiceClient implements VolumeServiceClient.
 type volumeServiceClient struct {
-	createVolume  *connect.Client[v1.CreateVolumeRequest, v1.Volume]
-	getVolume     *connect.Client[v1.GetVolumeRequest, v1.Volume]
-	listVolumes   *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
-	updateVolume  *connect.Client[v1.UpdateVolumeRequest, v1.Volume]
-	recoverVolume *connect.Client[v1.RecoverVolumeRequest, v1.Volume]
-	verifyVolume  *connect.Client[v1.VerifyVolumeRequest, v1.Volume]
-	repairVolume  *connect.Client[v1.RepairVolumeRequest, v1.Volume]
-	deleteVolume  *connect.Client[v1.DeleteVolumeRequest, v1.Volume]
+	createVolume    *connect.Client[v1.CreateVolumeRequest, v1.Volume]
+	getVolume       *connect.Client[v1.GetVolumeRequest, v1.Volume]
+	listVolumes     *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
+	updateVolume    *connect.Client[v1.UpdateVolumeRequest, v1.Volume]
+	recoverVolume   *connect.Client[v1.RecoverVolumeRequest, v1.Volume]
+	verifyVolume    *connect.Client[v1.VerifyVolumeRequest, v1.Volume]
+	repairVolume    *connect.Client[v1.RepairVolumeRequest, v1.Volume]
+	deleteVolume    *connect.Client[v1.DeleteVolumeRequest, v1.Volume]
+	getCheckerImage *connect.Client[v1.GetCheckerImageRequest, v1.GetCheckerImageResponse]
 }
 
 // CreateVolume calls blixard.v1.VolumeService.CreateVolume.
@@ -230,6 +244,15 @@ func (c *volumeServiceClient) DeleteVolume(ctx context.Context, req *v1.DeleteVo
 	return nil, err
 }
 
+// GetCheckerImage calls blixard.v1.VolumeService.GetCheckerImage.
+func (c *volumeServiceClient) GetCheckerImage(ctx context.Context, req *v1.GetCheckerImageRequest) (*v1.GetCheckerImageResponse, error) {
+	response, err := c.getCheckerImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // VolumeServiceHandler is an implementation of the blixard.v1.VolumeService service.
 type VolumeServiceHandler interface {
 	// CreateVolume creates a volume on a host, or on the host of the first VM that uses it.
@@ -252,6 +275,9 @@ type VolumeServiceHandler interface {
 	RepairVolume(context.Context, *v1.RepairVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
+	// GetCheckerImage returns a container image with the server's e2fsck, in which a VM can check a file system.
+	// FAILED_PRECONDITION: the server lacks e2fsck.
+	GetCheckerImage(context.Context, *v1.GetCheckerImageRequest) (*v1.GetCheckerImageResponse, error)
 }
 
 // NewVolumeServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -311,6 +337,13 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(volumeServiceMethods.ByName("DeleteVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
+	volumeServiceGetCheckerImageHandler := connect.NewUnaryHandlerSimple(
+		VolumeServiceGetCheckerImageProcedure,
+		svc.GetCheckerImage,
+		connect.WithSchema(volumeServiceMethods.ByName("GetCheckerImage")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.VolumeService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case VolumeServiceCreateVolumeProcedure:
@@ -329,6 +362,8 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 			volumeServiceRepairVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceDeleteVolumeProcedure:
 			volumeServiceDeleteVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceGetCheckerImageProcedure:
+			volumeServiceGetCheckerImageHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -368,4 +403,8 @@ func (UnimplementedVolumeServiceHandler) RepairVolume(context.Context, *v1.Repai
 
 func (UnimplementedVolumeServiceHandler) DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.DeleteVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) GetCheckerImage(context.Context, *v1.GetCheckerImageRequest) (*v1.GetCheckerImageResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.GetCheckerImage is not implemented"))
 }

@@ -42,6 +42,9 @@ const (
 	// HostServiceInspectDomainsProcedure is the fully-qualified name of the HostService's
 	// InspectDomains RPC.
 	HostServiceInspectDomainsProcedure = "/blixard.host.v1.HostService/InspectDomains"
+	// HostServiceReadConditionProcedure is the fully-qualified name of the HostService's ReadCondition
+	// RPC.
+	HostServiceReadConditionProcedure = "/blixard.host.v1.HostService/ReadCondition"
 	// HostServiceReadDiskProcedure is the fully-qualified name of the HostService's ReadDisk RPC.
 	HostServiceReadDiskProcedure = "/blixard.host.v1.HostService/ReadDisk"
 	// HostServiceCaptureDisksProcedure is the fully-qualified name of the HostService's CaptureDisks
@@ -116,6 +119,8 @@ type HostServiceClient interface {
 	ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error)
 	// InspectDomains probes the ingress under some names. The object is the uid of its VM.
 	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
+	// ReadCondition returns how full some volumes are, and when the node's certificate expires.
+	ReadCondition(context.Context, *v1.ReadConditionRequest) (*v1.ReadConditionResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
@@ -204,6 +209,13 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+HostServiceInspectDomainsProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("InspectDomains")),
+			connect.WithClientOptions(opts...),
+		),
+		readCondition: connect.NewClient[v1.ReadConditionRequest, v1.ReadConditionResponse](
+			httpClient,
+			baseURL+HostServiceReadConditionProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ReadCondition")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
 		readDisk: connect.NewClient[v1.ReadDiskRequest, v1.ReadDiskResponse](
@@ -357,6 +369,7 @@ type hostServiceClient struct {
 	saveTails          *connect.Client[v1.SaveTailsRequest, v1.SaveTailsResponse]
 	listTails          *connect.Client[v1.ListTailsRequest, v1.ListTailsResponse]
 	inspectDomains     *connect.Client[v1.InspectDomainsRequest, v1.InspectDomainsResponse]
+	readCondition      *connect.Client[v1.ReadConditionRequest, v1.ReadConditionResponse]
 	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
 	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
 	writeDisk          *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
@@ -408,6 +421,15 @@ func (c *hostServiceClient) ListTails(ctx context.Context, req *v1.ListTailsRequ
 // InspectDomains calls blixard.host.v1.HostService.InspectDomains.
 func (c *hostServiceClient) InspectDomains(ctx context.Context, req *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error) {
 	response, err := c.inspectDomains.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ReadCondition calls blixard.host.v1.HostService.ReadCondition.
+func (c *hostServiceClient) ReadCondition(ctx context.Context, req *v1.ReadConditionRequest) (*v1.ReadConditionResponse, error) {
+	response, err := c.readCondition.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -579,6 +601,8 @@ type HostServiceHandler interface {
 	ListTails(context.Context, *v1.ListTailsRequest) (*v1.ListTailsResponse, error)
 	// InspectDomains probes the ingress under some names. The object is the uid of its VM.
 	InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error)
+	// ReadCondition returns how full some volumes are, and when the node's certificate expires.
+	ReadCondition(context.Context, *v1.ReadConditionRequest) (*v1.ReadConditionResponse, error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
@@ -663,6 +687,13 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceInspectDomainsProcedure,
 		svc.InspectDomains,
 		connect.WithSchema(hostServiceMethods.ByName("InspectDomains")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceReadConditionHandler := connect.NewUnaryHandlerSimple(
+		HostServiceReadConditionProcedure,
+		svc.ReadCondition,
+		connect.WithSchema(hostServiceMethods.ByName("ReadCondition")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceReadDiskHandler := connect.NewServerStreamHandlerSimple(
@@ -817,6 +848,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceListTailsHandler.ServeHTTP(w, r)
 		case HostServiceInspectDomainsProcedure:
 			hostServiceInspectDomainsHandler.ServeHTTP(w, r)
+		case HostServiceReadConditionProcedure:
+			hostServiceReadConditionHandler.ServeHTTP(w, r)
 		case HostServiceReadDiskProcedure:
 			hostServiceReadDiskHandler.ServeHTTP(w, r)
 		case HostServiceCaptureDisksProcedure:
@@ -886,6 +919,10 @@ func (UnimplementedHostServiceHandler) ListTails(context.Context, *v1.ListTailsR
 
 func (UnimplementedHostServiceHandler) InspectDomains(context.Context, *v1.InspectDomainsRequest) (*v1.InspectDomainsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.InspectDomains is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ReadCondition(context.Context, *v1.ReadConditionRequest) (*v1.ReadConditionResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadCondition is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error {

@@ -125,7 +125,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	}
 
 	add(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
-	add(blixardv1connect.NewAlertServiceHandler(api.NewAlertService(store, changes, s.Keys, s.Ingress, cfg.Survey), opts))
+	add(blixardv1connect.NewAlertServiceHandler(api.NewAlertService(store, changes, s.Keys, &s.Notifier), opts))
 	add(blixardv1connect.NewIngressServiceHandler(s.Ingress, opts))
 	add(blixardv1connect.NewBackupServiceHandler(api.NewBackupService(store, changes, s.Repositories), opts))
 	add(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
@@ -142,7 +142,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(store, changes), opts))
 	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes), opts))
 	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, sealer, cfg.CheckVM, cfg.Survey), opts))
-	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
+	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes, s.Conditions), opts))
 	add(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))
 
 	recoveryService := &recovery.Service{

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/backup/recovery"
+	"github.com/blixard/blixard/rpc/condition"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -80,6 +81,8 @@ type Server struct {
 	Notifier alert.Notifier
 	// Ingress watches the certificates of the domains. The daemon runs it on a server.
 	Ingress *ingress.Monitor
+	// Conditions watches the file systems of the volumes, and the certificates of the nodes. The daemon runs it on a server.
+	Conditions *condition.Monitor
 
 	auditor *gate.Auditor
 	// stop ends the streams.
@@ -112,7 +115,8 @@ func NewServer(cfg Config) *Server {
 	s.Repositories = backup.Repositories{Keys: s.Keys, Dir: cfg.BackupDir}
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Ingress = &ingress.Monitor{Store: store, Hosts: s.Hosts}
-	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Survey: cfg.Survey, Log: cfg.Log}
+	s.Conditions = &condition.Monitor{Store: store, Hosts: s.Hosts}
+	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Conditions: s.Conditions, Survey: cfg.Survey, Log: cfg.Log}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
 	s.Routes = s.routes(stopping, cfg, store, changes)

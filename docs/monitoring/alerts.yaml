@@ -81,6 +81,62 @@ groups:
         annotations:
           summary: "{{ $labels.vm }} fails repeatedly"
           description: "'blixard vm get {{ $labels.vm }}' shows how it ended, and 'blixard logs {{ $labels.vm }}' shows its last output."
+      - alert: BlixardVMDown
+        expr: max by (vm) (blixard_vm_problem{type="VMDown"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.vm }} does not run, or keeps crashing"
+          description: "'blixard vm get {{ $labels.vm }}' shows why, and 'blixard logs {{ $labels.vm }}' shows its output."
+      - alert: BlixardVMUnhealthy
+        expr: max by (vm) (blixard_vm_problem{type=~"VMUnhealthy|VMDegraded"}) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.vm }} is unhealthy"
+          description: "Its health check fails, or its guest has failed units. 'blixard vm get {{ $labels.vm }}' shows why, and 'blixard logs {{ $labels.vm }}' shows its output."
+      - alert: BlixardVolumeFull
+        expr: max by (volume) (blixard_volume_used_bytes / (blixard_volume_used_bytes + blixard_volume_available_bytes)) > 0.89 and on (volume) blixard_volume_has_writer == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.volume }} is nearly full"
+          description: "Delete files, or enlarge it. 'blixard alert list -o wide' shows how."
+      - alert: BlixardVolumeInodesLow
+        expr: max by (volume) (blixard_volume_used_inodes / (blixard_volume_used_inodes + blixard_volume_available_inodes)) > 0.89 and on (volume) blixard_volume_has_writer == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.volume }} has few inodes left"
+          description: "Soon no file can be created. Delete files, or enlarge it, which adds inodes."
+      - alert: BlixardVolumeDamaged
+        expr: max by (volume) (blixard_volume_damaged) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The file system of {{ $labels.volume }} is damaged"
+          description: "Stop its VM, and run 'blixard volume check {{ $labels.volume }}'."
+      - alert: BlixardTokenExpiring
+        expr: max by (token) (blixard_token_warning_timestamp_seconds) < time()
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The token {{ $labels.token }} expires soon"
+          description: "'blixard token list' shows when. Give its program a new one, and revoke this one."
+      - alert: BlixardNodeCertificateExpiring
+        expr: blixard_certificate_expiry_timestamp_seconds{certificate="node"} - time() < 21 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not renewed its certificate"
+          description: "The certificate expires within 21 days. Check the clock and the disk of the node, and the log of its daemon."
+      - alert: BlixardCAExpiring
+        expr: min(blixard_certificate_expiry_timestamp_seconds{certificate="ca"}) - time() < 90 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The CA of the cluster expires within 90 days"
+          description: "Users can't connect after its end. Run 'blixard cluster ca replace'."
       - alert: BlixardKernelFailed
         expr: max by (vm) (blixard_vm_kernel_failed) > 0
         for: 1m

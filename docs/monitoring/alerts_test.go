@@ -57,6 +57,23 @@ func TestAlertsFire(t *testing.T) {
 		{"VMs fit nowhere", func(w scraped) { w.setOnUpNodes(`blixard_vms_waiting{reason="NoHostFits"}`, "2x120") }, []string{"BlixardVMsWaiting"}},
 		{"a restore waits", func(w scraped) { w.setOnUpNodes(`blixard_restore_unfinished`, "1x120") }, []string{"BlixardRestoreUnfinished"}},
 		{"a VM crashes", func(w scraped) { w.setOnAllNodes(`blixard_vm_consecutive_failures{vm="web",node="n1"}`, "0+1x120") }, []string{"BlixardVMCrashLoop"}},
+		{"a VM stays down", func(w scraped) { w.setOnAllNodes(`blixard_vm_problem{vm="db",type="VMDown"}`, "1x120") }, []string{"BlixardVMDown"}},
+		{"a VM stays unhealthy", func(w scraped) { w.setOnAllNodes(`blixard_vm_problem{vm="db",type="VMUnhealthy"}`, "1x120") }, []string{"BlixardVMUnhealthy"}},
+		{"a VM restarts", func(w scraped) { w.setOnAllNodes(`blixard_vm_problem{vm="db",type="VMDown"}`, "_x118 1x2") }, nil},
+		{"a volume is full", func(w scraped) { w.fillVolume("bytes", "1x120") }, []string{"BlixardVolumeFull"}},
+		{"a volume has many files", func(w scraped) { w.fillVolume("inodes", "1x120") }, []string{"BlixardVolumeInodesLow"}},
+		{"a full volume is only read", func(w scraped) { w.fillVolume("bytes", "0x120") }, nil},
+		{"a volume is damaged", func(w scraped) { w.setOnAllNodes(`blixard_volume_damaged{volume="data"}`, "1x120") }, []string{"BlixardVolumeDamaged"}},
+		{"nothing expires soon", func(w scraped) {
+			w.setOnAllNodes(`blixard_token_warning_timestamp_seconds{token="ci"}`, "86400x120")
+			w.setOnAllNodes(`blixard_certificate_expiry_timestamp_seconds{certificate="node"}`, "2592000x120")
+			w.setOnAllNodes(`blixard_certificate_expiry_timestamp_seconds{certificate="ca"}`, "8000000x120")
+		}, nil},
+		{"everything expires soon", func(w scraped) {
+			w.setOnAllNodes(`blixard_token_warning_timestamp_seconds{token="ci"}`, "0x120")
+			w.setSeries(`blixard_certificate_expiry_timestamp_seconds{job="blixard",instance="n2",certificate="node"}`, "1728000x120")
+			w.setOnAllNodes(`blixard_certificate_expiry_timestamp_seconds{certificate="ca"}`, "7000000x120")
+		}, []string{"BlixardCAExpiring", "BlixardNodeCertificateExpiring n2", "BlixardTokenExpiring"}},
 		{"a new kernel fails", func(w scraped) { w.setOnUpNodes(`blixard_vm_kernel_failed{vm="web"}`, "1x120") }, []string{"BlixardKernelFailed"}},
 		{"a VM is outdated for a day", func(w scraped) {
 			w.setOnUpNodes(`blixard_vm_kernel_outdated_timestamp_seconds{vm="web"}`, "-86400x120")
@@ -261,3 +278,10 @@ func (s *seriesSet) Next() bool                        { s.at++; return s.at <= 
 func (s *seriesSet) At() promstorage.Series            { return s.list[s.at-1] }
 func (s *seriesSet) Err() error                        { return nil }
 func (s *seriesSet) Warnings() annotations.Annotations { return nil }
+
+// fillVolume uses 95% of the bytes or the inodes of a volume.
+func (w scraped) fillVolume(unit, hasWriter string) {
+	w.setOnAllNodes("blixard_volume_used_"+unit+`{volume="data",partition="0"}`, "95x120")
+	w.setOnAllNodes("blixard_volume_available_"+unit+`{volume="data",partition="0"}`, "5x120")
+	w.setOnAllNodes(`blixard_volume_has_writer{volume="data"}`, hasWriter)
+}

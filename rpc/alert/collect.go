@@ -26,7 +26,7 @@ func Collect(view *cluster.State, forecast backend.Forecast, certificates map[st
 	// These share code with the decisions. Their panic would end each leader in turn, before it has reported a bug.
 	for _, collect := range []func() []*blixardv1.Alert{
 		func() []*blixardv1.Alert { return ofNodes(view) },
-		func() []*blixardv1.Alert { return ofVMs(view) },
+		func() []*blixardv1.Alert { return OfVMs(view, now) },
 		func() []*blixardv1.Alert { return ofKernels(view, now) },
 		func() []*blixardv1.Alert { return ofCopies(view) },
 		func() []*blixardv1.Alert { return ofFailovers(view, forecast) },
@@ -120,30 +120,10 @@ func ofNode(node *logv1.Node) (alerts []*blixardv1.Alert) {
 	return alerts
 }
 
-func ofVMs(view *cluster.State) (alerts []*blixardv1.Alert) {
-	view.VMs("", func(vm *logv1.VM) bool {
-		vm = view.WithDerivedStatus(vm)
-		if isDown(vm) {
-			alerts = append(alerts, downAlert("VM", vm))
-			return true
-		}
-		alerts = append(alerts, ofGuest(vm)...)
-
-		// A pod runs even if its containers keep failing.
-		for _, reported := range vm.Status.GetContainers() {
-			if container := record.Container(vm, reported.Name); container != nil && isDown(container) {
-				alerts = append(alerts, downAlert("container", container))
-			}
-		}
-		return true
-	})
-	return alerts
-}
-
-// ofGuest returns the problem that a running guest reports about itself.
+// ofGuest returns the problem that a running guest reports about itself, or that keeps it from working.
 func ofGuest(vm *logv1.VM) []*blixardv1.Alert {
 	reason := vocab.ReasonOf(vm.Status)
-	hasProblem := reason == vocab.Degraded || reason == vocab.BootFailed
+	hasProblem := slices.Contains([]vocab.VMReason{vocab.Degraded, vocab.BootFailed, vocab.BootOverdue, vocab.DiskHung}, reason)
 	if !hasProblem || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING {
 		return nil
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -11,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/condition"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/ingress"
@@ -30,6 +33,12 @@ type Notifier struct {
 	Ingress *ingress.Monitor
 	Survey  *backend.Survey
 	Log     *slog.Logger
+
+	Conditions *condition.Monitor
+
+	// ages tracks all problems for List, also without a webhook.
+	mu   sync.Mutex
+	ages tracker
 
 	// shared tracks the alerts of the state while this server leads.
 	shared tracker
@@ -62,7 +71,14 @@ func (n *Notifier) check(ctx context.Context) error {
 
 	view := n.Store.Recent()
 	status := n.Store.Status()
-	if view == nil || view.AlertWebhook() == nil || status.Removed {
+	if view == nil || status.Removed {
+		return nil
+	}
+
+	now := time.Now()
+	alerts := n.collect(ctx, view, status, now)
+	n.noteAges(now, slices.Concat(OfServer(status), alerts))
+	if view.AlertWebhook() == nil {
 		return nil
 	}
 
@@ -78,7 +94,7 @@ func (n *Notifier) check(ctx context.Context) error {
 		n.shared = tracker{}
 		return nil
 	}
-	return n.checkState(ctx, view, status)
+	return n.checkState(ctx, view, alerts, now)
 }
 
 // OfServer returns the alerts that only a server itself can raise.
@@ -95,11 +111,8 @@ func OfServer(status core.Status) []*blixardv1.Alert {
 	}}
 }
 
-func (n *Notifier) checkState(ctx context.Context, view *cluster.State, status core.Status) error {
-	now := time.Now()
+func (n *Notifier) checkState(ctx context.Context, view *cluster.State, alerts []*blixardv1.Alert, now time.Time) error {
 	webhook := view.AlertWebhook()
-	alerts := Collect(view, n.Survey.Forecast(ctx, view), n.Ingress.Certificates(), now)
-	alerts = append(alerts, OfSlowDisks(view, status)...)
 	notification, delivered := n.shared.update(now, alerts, webhook.Delivered)
 	if notification == nil {
 		return nil

@@ -50,8 +50,7 @@ func (t *tracker) update(now time.Time, present []*blixardv1.Alert, delivered []
 
 	for _, alert := range present {
 		key := keyOf(alert)
-		hasLasted := now.Sub(t.seen[key].first) >= Types[alert.Type].GracePeriod
-		if !hasLasted || countByType[alert.Type] >= maxOfType || slices.Contains(after, key) {
+		if !t.hasLasted(alert, now) || countByType[alert.Type] >= maxOfType || slices.Contains(after, key) {
 			continue
 		}
 		notification.Firing = append(notification.Firing, alert)
@@ -63,6 +62,15 @@ func (t *tracker) update(now time.Time, present []*blixardv1.Alert, delivered []
 		return nil, after
 	}
 	return notification, after
+}
+
+// hasLasted reports whether a present problem is older than the grace period of its type.
+func (t *tracker) hasLasted(alert *blixardv1.Alert, now time.Time) bool {
+	var age time.Duration
+	if seen, isKnown := t.seen[keyOf(alert)]; isKnown {
+		age = max(now.Sub(seen.first), 0)
+	}
+	return age >= Types[alert.Type].GracePeriod
 }
 
 // observe extends the periods of the present problems, and forgets those that have ended.

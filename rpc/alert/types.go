@@ -16,7 +16,14 @@ const (
 	noFailoverHost = "NoFailoverHost"
 	bugFound       = "DecisionFailed"
 
-	superseded = "Superseded"
+	superseded    = "Superseded"
+	vmUnhealthy   = "VMUnhealthy"
+	volumeFull    = "VolumeFull"
+	volumeDamaged = "VolumeDamaged"
+
+	tokenExpiring           = "TokenExpiring"
+	nodeCertificateExpiring = "NodeCertificateExpiring"
+	caExpiring              = "CAExpiring"
 
 	kernelFailed   = "KernelFailed"
 	kernelOutdated = "KernelOutdated"
@@ -42,7 +49,20 @@ var Types = map[string]Type{
 	vmDown:   {5 * time.Minute, "A started VM or a container of a pod does not run, or keeps crashing."},
 	bugFound: {0, "The leader has discarded a decision because of a bug in Blixard. A request has failed, or the work for one VM or volume is set aside."},
 
-	vmDegraded: {time.Minute, "A NixOS guest has failed units, lacks its address, or is in emergency mode."},
+	vmDegraded: {time.Minute, "A NixOS guest has failed units, lacks its address, is in emergency mode or does not finish its boot. Or the disk of a VM hangs."},
+
+	// A program may be unhealthy while its database restarts.
+	vmUnhealthy: {3 * time.Minute, "A running VM or container fails its health check, or has not become healthy after its start period."},
+
+	// A host may read a superblock while the guest writes it.
+	volumeDamaged: {time.Minute, "The ext4 file system of a volume or a disk has recorded an error, or its superblock is invalid."},
+	volumeFull:    {time.Minute, "A volume or a disk that a started VM writes has used 90% of its space or its inodes."},
+
+	tokenExpiring: {0, "An API token expires within 14 days, and is in the last quarter of its life. Tokens of less than a day have no alert."},
+	caExpiring:    {0, "The CA of the cluster expires within 90 days."},
+
+	// A node that was off for months renews its certificate after its start.
+	nodeCertificateExpiring: {5 * time.Minute, "A node has failed to renew its certificate, which expires within 21 days."},
 
 	superseded: {0, "The cluster was restored on another machine, so a server shuts down its VMs. Each such server sends the alert once, and never resolves it."},
 

@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"slices"
-	"time"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -14,21 +12,17 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
-	"github.com/blixard/blixard/rpc/ingress"
 )
 
 type alertService struct {
 	editor
-	keys    *hostapi.Keys
-	domains *ingress.Monitor
-	survey  *backend.Survey
+	keys     *hostapi.Keys
+	notifier *alert.Notifier
 }
 
 // NewAlertService returns AlertService of the public API.
-func NewAlertService(
-	store backend.Store, changes *gate.Submitter, keys *hostapi.Keys, domains *ingress.Monitor, survey *backend.Survey,
-) blixardv1connect.AlertServiceHandler {
-	return alertService{editor{store, changes}, keys, domains, survey}
+func NewAlertService(store backend.Store, changes *gate.Submitter, keys *hostapi.Keys, notifier *alert.Notifier) blixardv1connect.AlertServiceHandler {
+	return alertService{editor{store, changes}, keys, notifier}
 }
 
 func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsRequest) (*blixardv1.ListAlertsResponse, error) {
@@ -36,11 +30,7 @@ func (s alertService) ListAlerts(ctx context.Context, _ *blixardv1.ListAlertsReq
 	if err != nil {
 		return nil, err
 	}
-
-	status := s.store.Status()
-	ofState := alert.Collect(view, s.survey.Forecast(ctx, view), s.domains.Certificates(), time.Now())
-	alerts := slices.Concat(alert.OfServer(status), alert.OfSlowDisks(view, status), ofState)
-	return &blixardv1.ListAlertsResponse{Alerts: alerts, HasWebhook: view.AlertWebhook() != nil}, nil
+	return &blixardv1.ListAlertsResponse{Alerts: s.notifier.List(ctx, view), HasWebhook: view.AlertWebhook() != nil}, nil
 }
 
 func (s alertService) SetWebhook(ctx context.Context, req *blixardv1.SetWebhookRequest) (*blixardv1.SetWebhookResponse, error) {

@@ -173,7 +173,7 @@ func (s diskService) writeVolume(
 	}
 
 	op := &logv1.CreateVolumeOp{Name: opts.Name, Spec: spec, Host: opts.Node, Written: true, Beside: vm}
-	cmd := &logv1.Command{Session: opts.Session, Op: &logv1.Command_CreateVolume{CreateVolume: op}}
+	cmd := &logv1.Command{Session: opts.Session, Project: opts.Project, Op: &logv1.Command_CreateVolume{CreateVolume: op}}
 	resp, err := s.changes.Submit(ctx, opts.RequestId, cmd)
 	if err != nil {
 		return nil, err

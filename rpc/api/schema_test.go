@@ -30,7 +30,7 @@ func TestResourcesHaveOneShape(t *testing.T) {
 				name := string(m.Name())
 				in := fields(m.Input())
 				out := fields(m.Output())
-				if (unnamed[string(f.Services().Get(i).Name())] || name == "SetKernel") && !slices.Contains(in, "name") {
+				if (unnamed[string(f.Services().Get(i).Name())] || name == "SetKernel" || name == "GetCheckerImage") && !slices.Contains(in, "name") {
 					continue
 				}
 				var want []string

@@ -15,15 +15,19 @@ import (
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/condition"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-type volumeService struct{ editor }
+type volumeService struct {
+	editor
+	conditions *condition.Monitor
+}
 
 // NewVolumeService returns VolumeService of the public API.
-func NewVolumeService(store backend.Store, changes *gate.Submitter) blixardv1connect.VolumeServiceHandler {
-	return volumeService{editor{store, changes}}
+func NewVolumeService(store backend.Store, changes *gate.Submitter, conditions *condition.Monitor) blixardv1connect.VolumeServiceHandler {
+	return volumeService{editor{store, changes}, conditions}
 }
 
 func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVolumeRequest) (*blixardv1.Volume, error) {
@@ -87,7 +91,12 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 	if v == nil {
 		return nil, backend.NotFound(text.VolumeNotFound, req.Name)
 	}
-	return resource.Volume(view, v), nil
+
+	volume := resource.Volume(view, v)
+	if req.Measure {
+		s.conditions.Measure(ctx, view, volume)
+	}
+	return volume, nil
 }
 
 // resolveDiskName replaces a name of the form VM/DISK with that of the disk's volume.
@@ -125,6 +134,10 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 	})
 	if err != nil {
 		return nil, err
+	}
+
+	if req.Measure {
+		s.conditions.Measure(ctx, s.localState(ctx), p.items...)
 	}
 	return &blixardv1.ListVolumesResponse{
 		Volumes:         p.items,

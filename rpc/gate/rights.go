@@ -52,7 +52,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
-		"ReadDisk", "WriteVolume", "AdoptOrphanedDisk", "DeleteOrphanedDisk",
+		"GetCheckerImage", "ReadDisk", "WriteVolume", "AdoptOrphanedDisk", "DeleteOrphanedDisk",
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.

@@ -32,6 +32,8 @@ type Client struct {
 	local  Host
 	duplex http.RoundTripper
 	tails  keptTails
+
+	conditions conditionReader
 }
 
 // NewClient returns the client of a node.
@@ -43,6 +45,8 @@ func NewClient(store backend.Store, g *gate.Gate, tls *mtls.TLS, local Host) *Cl
 		local:  local,
 		duplex: g.Transport(client.DuplexTransport(tls)),
 		tails:  keptTails{store: tails.NewStore(tailsBudget)},
+
+		conditions: newConditionReader(local.Conditions),
 	}
 }
 

@@ -37,6 +37,7 @@ type Host struct {
 	Ingress    Ingress
 	Stats      Stats
 	Space      Space
+	Conditions Conditions
 }
 
 // service answers the calls for the logs, disks and artifacts on this host (HostService).
@@ -45,12 +46,14 @@ type service struct {
 	host  Host
 	keys  *Keys
 	tails *keptTails
+
+	conditions conditionReader
 }
 
 // NewHandler returns the path of HostService, and its handler for the node of a client. Only requests that have passed the
 // gate may reach the handler.
 func NewHandler(c *Client, keys *Keys, opts ...connect.HandlerOption) (string, http.Handler) {
-	path, handler := hostv1connect.NewHostServiceHandler(service{c.store, c.local, keys, &c.tails}, opts...)
+	path, handler := hostv1connect.NewHostServiceHandler(service{c.store, c.local, keys, &c.tails, c.conditions}, opts...)
 	return path, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := context.WithValue(r.Context(), controllerKey{}, http.NewResponseController(w))
 		handler.ServeHTTP(w, r.WithContext(ctx))

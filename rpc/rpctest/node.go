@@ -45,16 +45,17 @@ type Node struct {
 	Log        *slog.Logger
 
 	*World
-	ID        uint64
-	Address   string
-	TLS       *mtls.TLS
-	Key       string
-	Servers   []*logv1.Node
-	Server    *rpc.Server
-	Keyring   *hostkey.Keyring
-	Artifacts Artifacts
-	Logs      *Logs
-	Guests    *Guests
+	ID         uint64
+	Address    string
+	TLS        *mtls.TLS
+	Key        string
+	Servers    []*logv1.Node
+	Server     *rpc.Server
+	Keyring    *hostkey.Keyring
+	Artifacts  Artifacts
+	Logs       *Logs
+	Guests     *Guests
+	Conditions *Conditions
 }
 
 // Do, Read, One, Await and Status implement backend.Node.
@@ -277,6 +278,7 @@ func (n *Node) listen() (net.Listener, error) {
 func (n *Node) newServer(t testing.TB, callerKey string) {
 	n.Artifacts = Artifacts{t.TempDir()}
 	n.Logs = &Logs{Build: &Logs{}}
+	n.Conditions = &Conditions{}
 	n.Guests = &Guests{node: n.Name}
 	n.Keyring = hostkey.NewKeyring(t.TempDir())
 
@@ -290,6 +292,7 @@ func (n *Node) newServer(t testing.TB, callerKey string) {
 			Nix:        nix{n.Closures, n.Flakes},
 			Migrations: n.Migrations,
 			Space:      n.Artifacts,
+			Conditions: n.Conditions,
 		},
 		Guests:     n.Guests,
 		Containers: n.Containers,

@@ -46,6 +46,8 @@ type World struct {
 	Down bool
 	// Passed is added to the logged time, in nanoseconds.
 	Passed uint64
+	// ClockAhead is added to the wall time of each command.
+	ClockAhead time.Duration
 	// Refusals are the results of the next commands, one for each. With 0, the command is applied.
 	Refusals []logv1.ErrorCode
 
@@ -93,7 +95,7 @@ func initCommand(first *logv1.AddNodeOp) *logv1.Command {
 func (w *World) Apply(cmd *logv1.Command) *logv1.Response {
 	w.index++
 	cmd = proto.CloneOf(cmd)
-	cmd.WallTime = time.Now().UnixNano()
+	cmd.WallTime = time.Now().Add(w.ClockAhead).UnixNano()
 	cmd.LoggedTime = w.index*uint64(time.Millisecond) + w.Passed
 	w.Commands = append(w.Commands, cmd)
 	return w.State.Apply(w.index, term, cmd)

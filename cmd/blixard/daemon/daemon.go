@@ -285,7 +285,8 @@ func (d *daemon) newServer() *rpc.Server {
 		Node:       d,
 		Membership: d,
 		Host: hostapi.Host{
-			Artifacts: d.store, Logs: host, Disks: host, Imports: host, Nix: host, Migrations: host, Ingress: host, Stats: host, Space: d,
+			Artifacts: d.store, Logs: host, Disks: host, Imports: host, Nix: host, Migrations: host, Ingress: host, Stats: host,
+			Space: d, Conditions: host,
 		},
 		Guests:     host,
 		GrantShare: host.grantShare,

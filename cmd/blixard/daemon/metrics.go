@@ -196,6 +196,7 @@ func (m *metrics) collectAll(out scrape) {
 			collectRestore(view, out.gauge)
 			collectVMs(view, out.gauge)
 			collectKernels(view, out.gauge)
+			collectHealth(view, m.d.server.Conditions.Latest(), out.gauge)
 			collectCopies(view, m.survey.Forecast(ctx, view), out.gauge)
 			collectBackups(view, out.gauge)
 			collectDomains(m.d.server.Ingress.Certificates(), out.gauge)

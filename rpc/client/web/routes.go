@@ -26,6 +26,7 @@ func clusterRoutes(c *client.Client) []route {
 	return []route{
 		unary(v1.AccessServiceCheckAccessProcedure, api.Access.CheckAccess),
 		unary(v1.AddressServiceListAddressesProcedure, api.Address.ListAddresses),
+		unary(v1.AlertServiceListAlertsProcedure, api.Alert.ListAlerts),
 		unary(v1.BackupServiceGetBackupStatusProcedure, api.Backup.GetBackupStatus),
 		unary(v1.BackupServiceListBackupsProcedure, api.Backup.ListBackups),
 		unary(v1.BackupServiceStartBackupsProcedure, api.Backup.StartBackups),

@@ -130,7 +130,7 @@ func (c *copyCluster) silence(node int) {
 
 func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 	c := newCopyCluster(t, 3)
-	c.want("volume create data --size 16 --node n1 -o wide", `^data +16Mi +n1 +- +ready`)
+	c.want("volume create data --size 16 --node n1 -o wide", `^data +16Mi +- +n1 +- +ready`)
 	c.wantProgress(c.createVM("--volume data --copies 2"), "volume data on n1 (writer), n2 (42%)",
 		`^Copies of disk root: n1 \(writer\), n2$`, "db starts on n2 with all its data$", "!Warning", `!Volume db\.root`)
 	c.want("volume list", `^data +16Mi +n1 \(writer\), n2 +db +ready`, "!root")
@@ -171,7 +171,7 @@ func TestRunGivesCopiesToNewVolumes(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	c.addImage()
 	c.wantProgress("run -d --name db --network none --size 64m --copies 2 -v pgdata:/data postgres:17", "n2 (42%)", "db starts on n2 with all its data.\ndb$")
-	c.want("volume list", `\ANAME +SIZE +COPIES +USED BY.*\npgdata +20Gi +n1 \(writer\), n2 +db .*\n\z`)
+	c.want("volume list", `\ANAME +SIZE +FILLED +COPIES +USED BY.*\npgdata +20Gi +- +n1 \(writer\), n2 +db .*\n\z`)
 	c.want("disk list", `^db +writable-layer +n1 \(writer\), n2 +ready`)
 }
 

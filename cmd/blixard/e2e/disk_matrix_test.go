@@ -158,6 +158,7 @@ var harmless = map[string]string{
 	"network allow":  "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",
 	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster review-access": "is about access", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node stats": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
 	"volume export": "reads", "volume import": "is what a guest does: see TestVolumeImportAndExport",
+	"volume check":  "is what a guest does, or disk restore: see TestDamagedFileSystemIsFoundAndRepaired",
 	"volume verify": "reads", "volume repair": "is refused unless copies differ, and saves what it overwrites",
 	"compose up": "is deploy", "compose down": "is deploy", "compose run": "is deploy, and run or exec", "compose exec": "is exec",
 	"compose pull": "has no disks", "compose build": "has no disks", "compose config": "has no disks", "compose cp": "is cp",

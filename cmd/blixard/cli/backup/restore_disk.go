@@ -19,10 +19,7 @@ func RestoreDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, pr
 	}
 
 	req := &blixardv1.RestoreDiskRequest{Node: disk.Node, Id: disk.Id, Target: target, ValidateOnly: true}
-	call := func() (*restoreStream, error) { return cli.API.Restore.RestoreDisk(cli.Context(), req) }
-	send := func() (*blixardv1.RestorePlan, error) { return followRestore(cli, "asking "+disk.Node, call, hidePlan) }
-
-	plan, err := send()
+	plan, err := sendRestoreDisk(cli, req)
 	if err != nil {
 		return err
 	}
@@ -39,14 +36,26 @@ func RestoreDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, pr
 		return err
 	}
 
-	lock := ""
-	if project != "" {
-		lock = rollout.Lock(project)
-	}
-	req.ValidateOnly = false
-	if err := restoreUnderLock(cli, lock, &req.Session, send); err != nil {
+	if err := ReplaceDisk(cli, disk, target, project); err != nil {
 		return err
 	}
 	fmt.Fprintf(cli.Err, "So does the source. Once you have checked the data: blixard disk delete %s/%s\n", disk.Node, disk.Id)
 	return nil
+}
+
+// ReplaceDisk is RestoreDisk for a caller that has asked the user.
+func ReplaceDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, project string) error {
+	lock := ""
+	if project != "" {
+		lock = rollout.Lock(project)
+	}
+
+	req := &blixardv1.RestoreDiskRequest{Node: disk.Node, Id: disk.Id, Target: target}
+	send := func() (*blixardv1.RestorePlan, error) { return sendRestoreDisk(cli, req) }
+	return restoreUnderLock(cli, lock, &req.Session, send)
+}
+
+func sendRestoreDisk(cli *cmdclient.Client, req *blixardv1.RestoreDiskRequest) (*blixardv1.RestorePlan, error) {
+	call := func() (*restoreStream, error) { return cli.API.Restore.RestoreDisk(cli.Context(), req) }
+	return followRestore(cli, "asking "+req.Node, call, hidePlan)
 }

@@ -24,12 +24,13 @@ const (
 )
 
 type verifyCmd struct {
-	Choice choice `embed:""`
+	Choice          choice `embed:""`
+	SkipFileSystems bool   `help:"Don't run e2fsck on the volumes and disks."`
 }
 
 // Help returns the details for --help.
 func (*verifyCmd) Help() string {
-	return `Blixard reads all data of the backup, starts its VMs in new internal networks, and waits for their health checks. These VMs get no ports, shares or devices, and are deleted afterwards, even if this command is killed. The originals keep running.`
+	return `Blixard reads all data of the backup, and checks each ext4 file system in a temporary VM. It then starts the VMs of the backup in new internal networks, and waits for their health checks. These VMs get no ports, shares or devices, and are deleted afterwards, even if this command is killed. The originals keep running.`
 }
 
 func (c *verifyCmd) Run(cli *cmdclient.Client) error {
@@ -53,6 +54,12 @@ func (c *verifyCmd) Run(cli *cmdclient.Client) error {
 		}
 
 		fmt.Fprintln(cli.Err, "All data were read, and have the right checksums.")
+		if !c.SkipFileSystems {
+			if err := verifyDisks(cli, plan, id); err != nil {
+				return err
+			}
+		}
+
 		for _, item := range plan.GetItems() {
 			if item.Kind != blixardv1.RestoreKind_RESTORE_KIND_VM {
 				continue

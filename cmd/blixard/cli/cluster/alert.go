@@ -12,7 +12,7 @@ import (
 
 // AlertCmd is 'blixard alert'.
 type AlertCmd struct {
-	List    alertListCmd `cmd:"" aliases:"ls" help:"List lost hosts, missing copies, VMs that are down, and problems of backups."`
+	List    alertListCmd `cmd:"" aliases:"ls" help:"List the problems that need a person, such as lost hosts, unhealthy VMs and full volumes."`
 	Webhook webhookCmd   `cmd:"" help:"Send alerts to a URL, such as that of a chat room."`
 }
 
@@ -27,9 +27,13 @@ func (*alertListCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
-	table := output.Table{Head: []string{"TYPE", "SUBJECT", "MESSAGE"}, Wide: []string{"NEXT"}}
+	table := output.Table{Head: []string{"TYPE", "SUBJECT", "STATE", "MESSAGE"}, Wide: []string{"NEXT"}}
 	for _, alert := range list.Alerts {
-		table.AddRow(alert.Subject, alert.Type, alert.Subject, alert.Message, alert.Advice)
+		state := "firing"
+		if alert.Pending {
+			state = "pending"
+		}
+		table.AddRow(alert.Subject, alert.Type, alert.Subject, state, alert.Message, alert.Advice)
 	}
 	if len(list.Alerts) > 0 && cli.Format != output.FormatWide {
 		table.Notes = append(table.Notes, "'blixard alert list -o wide' shows what to do about each.")

@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -33,6 +34,7 @@ type VolumeCmd struct {
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
 	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume, or the schedule of its backups."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
+	Check   volumeCheckCmd   `cmd:"" help:"Check or repair the ext4 file system of a volume, or of a disk of a VM."`
 	Verify  volumeVerifyCmd  `cmd:"" help:"Compare the copies of a volume. Fails if they differ."`
 	Repair  volumeRepairCmd  `cmd:"" help:"Keep the version of one host where the copies of a volume differ."`
 	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses. 'blixard disk restore' brings one back from the trash."`
@@ -321,11 +323,17 @@ type volumeGetCmd struct {
 }
 
 func (c *volumeGetCmd) Run(cli *cmdclient.Client) error {
-	r, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: c.Stale})
+	r, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: c.Stale, Measure: true})
 	if err != nil {
 		return err
 	}
-	return showVolume(cli, r)
+
+	table := volumeDetails(r)
+	if used := usedText(r); used != "" {
+		table.Notes = append(table.Notes, "used: "+used)
+	}
+	table.Notes = append(table.Notes, damageNotes(c.Name, r)...)
+	return cli.Print(r, table)
 }
 
 type volumeListCmd struct {
@@ -335,7 +343,9 @@ type volumeListCmd struct {
 }
 
 func (c *volumeListCmd) Run(cli *cmdclient.Client) error {
-	all, err := cli.ListVolumes(c.Stale)
+	all, err := client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
+		return cli.API.Volume.ListVolumes(cli.Context(), &blixardv1.ListVolumesRequest{PageToken: token, Stale: c.Stale, Measure: !c.Quiet})
+	})
 	if err != nil {
 		return err
 	}
@@ -351,7 +361,7 @@ func (c *volumeListCmd) Run(cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	table := volumeTable(stopped, all.GetVolumes()...)
+	table := measuredVolumeTable(stopped, all.GetVolumes())
 	table.Notes = append(table.Notes, volumeListNotes(all)...)
 	return cli.Print(all, table)
 }
@@ -377,6 +387,7 @@ func (c *volumeListCmd) stoppedVMs(cli *cmdclient.Client, volumes []*blixardv1.V
 // volumeListNotes returns the notes about faulty or missing copies, and about orphaned volumes.
 func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
 	for _, volume := range all.GetVolumes() {
+		notes = append(notes, damageNotes(volume.GetName(), volume)...)
 		replication := volume.GetStatus().GetReplication()
 		notes = append(notes, vmview.FaultNotes(volume.GetName(), replication)...)
 		if copyCount := len(replication.GetCopies()); copyCount > 0 && copyCount < int(replication.WantedCopies) {
@@ -540,6 +551,17 @@ func volumeTable(stopped map[string]bool, list ...*blixardv1.Volume) output.Tabl
 			volume.GetUid(),
 			status.GetMessage(),
 		)
+	}
+	return table
+}
+
+// measuredVolumeTable is volumeTable with a column that shows how full each volume is.
+func measuredVolumeTable(stopped map[string]bool, list []*blixardv1.Volume) output.Table {
+	table := volumeTable(stopped, list...)
+	const afterSize = 2
+	table.Head = slices.Insert(table.Head, afterSize, "FILLED")
+	for i, volume := range list {
+		table.Rows[i] = slices.Insert(table.Rows[i], afterSize, usedText(volume))
 	}
 	return table
 }

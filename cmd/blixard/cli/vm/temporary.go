@@ -1,7 +1,9 @@
 package vm
 
 import (
+	"context"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -15,15 +17,30 @@ import (
 // temporaryProject closes the temporary VMs of admins to editors, who could otherwise read their variables and enter them.
 const temporaryProject = "blixard-temporary"
 
+// TemporaryProject returns the project for the temporary VMs and volumes of a user, which is "" unless that is an admin.
+func TemporaryProject(cli *cmdclient.Client) (string, error) {
+	err := cli.Require(access.Deploy)
+	if connect.CodeOf(err) == connect.CodePermissionDenied {
+		return "", nil
+	}
+	return temporaryProject, err
+}
+
+// DeleteTemporaryVolume deletes a volume unless it is gone or in use, and waits for that, also after an interruption.
+func DeleteTemporaryVolume(cli *cmdclient.Client, volume *blixardv1.Volume, purge bool) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(cli.CommandContext()), time.Minute)
+	defer cancel()
+	return deleteUnusedVolumes(ctx, cli, []*blixardv1.Volume{volume}, purge)
+}
+
 // WithTemporary boots a VM for the work of another command, calls use, and deletes the VM. Its program starts when use attaches.
 func WithTemporary(cli *cmdclient.Client, namePrefix string, spec *blixardv1.VMSpec, use func(*blixardv1.VM) error) error {
-	request := &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Spec: spec, AwaitClient: true}
-	if err := cli.Require(access.Deploy); err == nil {
-		request.Project = temporaryProject
-	} else if connect.CodeOf(err) != connect.CodePermissionDenied {
+	project, err := TemporaryProject(cli)
+	if err != nil {
 		return err
 	}
 
+	request := &blixardv1.CreateVMRequest{NamePrefix: namePrefix, Project: project, Spec: spec, AwaitClient: true}
 	vm, err := cli.API.VM.CreateVM(cli.Context(), request)
 	if err != nil {
 		// The user has written no spec, so the name of its field would only confuse.

@@ -1,8 +1,8 @@
-// Package transfer copies the files of a volume from and to the user's machine.
+// Package transfer copies the files of a volume from and to the user's machine, and checks its file system.
 //
 //	Source ── tar ──► temporary VM with the volume ── tar ──► Target
 //
-// A host never reads the file system of a guest, so a temporary VM mounts the volume. Its image is empty, and its
+// A host never mounts the file system of a guest, so a temporary VM mounts the volume. Its image is empty, and its
 // program is Blixard's agent. That program ends with its client, and the cluster then deletes the VM.
 //
 // Each archive passes an archive.Relay, which writes the end mark only if all went well. A receiver keeps nothing of an
@@ -109,8 +109,12 @@ func withAgent(cli *cmdclient.Client, volume, action string, use func(context.Co
 	if err != nil {
 		return err
 	}
+	return withSpec(cli, volume, specFor(imported.Images[0], volume, action), use)
+}
 
-	return vm.WithTemporary(cli, "transfer-", specFor(imported.Images[0], volume, action), func(temporary *blixardv1.VM) error {
+// withSpec is withAgent for a VM with a spec.
+func withSpec(cli *cmdclient.Client, volume string, spec *blixardv1.VMSpec, use func(context.Context, *agent) error) error {
+	return vm.WithTemporary(cli, "transfer-", spec, func(temporary *blixardv1.VM) error {
 		resume := cli.SuspendTimeout()
 		defer resume()
 		ctx, cancel := context.WithCancel(cli.Context())
@@ -176,16 +180,24 @@ func (a *agent) sendInput(data []byte) error {
 
 // awaitExit returns the result of an import.
 func (a *agent) awaitExit() error {
-	var reason string
+	code, reason, err := a.awaitResult()
+	if err != nil {
+		return err
+	}
+	return a.explainExit(code, reason)
+}
+
+// awaitResult returns the exit code of the program, and the beginning of its standard error.
+func (a *agent) awaitResult() (code int32, reason string, _ error) {
 	for {
 		message, err := a.stream.Receive()
 		if err != nil {
-			return err
+			return 0, "", err
 		}
 		_, _ = a.warnings.Write(message.GetStdout())
 		reason = fmt.Sprintf("%.500s", reason+string(message.GetStderr()))
 		if exit := message.GetExit(); exit != nil {
-			return a.explainExit(exit.ExitCode, output.OneLine(strings.TrimSpace(reason)))
+			return exit.ExitCode, output.OneLine(strings.TrimSpace(reason)), nil
 		}
 	}
 }

@@ -7,6 +7,7 @@ await import("./api/client");
 (await import("./state/cluster")).followCluster();
 (await import("./state/status")).followStatus();
 (await import("./state/nodes")).followNodes();
+(await import("./state/alerts")).followAlerts();
 const { App } = await import("./frame/App");
 
 render(<App />, document.body);

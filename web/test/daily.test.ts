@@ -207,7 +207,7 @@ test("a missing quorum and a lost connection are shown", async ({ page, web, clu
 
   cluster.kill("n1");
   cluster.kill("n2");
-  await expect(banner).toContainText(/No quorum\. This is the state at \d/);
+  await expect(banner).toContainText("No quorum. What runs now is unknown");
   await expect(banner).not.toContainText("no quorum");
   await expect(web.button("Start job")).toBeDisabled();
   await expect(web.button("New VM")).toBeDisabled();

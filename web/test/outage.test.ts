@@ -1,6 +1,7 @@
 import { VMPhase, VMSchema } from "@api/vm";
 import { create } from "@bufbuild/protobuf";
 import { isUp, vmState } from "../src/model/vm";
+import { alertSubjects } from "../src/state/standing";
 import { bytes } from "../src/text/format";
 import { expect, test } from "./harness";
 
@@ -144,6 +145,14 @@ test.describe("one machine", () => {
     await expect(page.getByRole("figure")).toHaveCount(0);
     await web.audit();
   });
+});
+
+test("a VM with a full volume is not green", () => {
+  const vm = create(VMSchema, { name: "db", status: { phase: VMPhase.VM_PHASE_RUNNING, volumes: [{ volume: "data" }] } });
+  alertSubjects.value = new Set(["volume/data"]);
+  expect(vmState(vm).tone).toBe("warn");
+  alertSubjects.value = new Set(["volume/other"]);
+  expect(vmState(vm).tone).toBe("good");
 });
 
 test("a running hypervisor alone does not make a VM green", () => {

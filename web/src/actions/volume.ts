@@ -11,13 +11,13 @@ import { GiB } from "../text/format";
 import { flag } from "../text/shell";
 import { action, identity } from "./action";
 
-export const listVolumes = (options: CallOptions) =>
+export const listVolumes = (options: CallOptions, measure = false) =>
   allPages(
-    (pageToken) => api.volume.listVolumes({ pageToken }, options),
+    (pageToken) => api.volume.listVolumes({ pageToken, measure }, options),
     (page) => page.volumes,
   );
 
-export const useVolumes = () => useQuery(listVolumes);
+export const useVolumes = () => useQuery((options) => listVolumes(options, true));
 
 const creationFor = ({ name, size, copies }: Record<"name" | "size" | "copies", string>) => ({
   name,

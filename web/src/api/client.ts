@@ -1,5 +1,6 @@
 import { AccessService } from "@api/access";
 import { AddressService } from "@api/address";
+import { AlertService } from "@api/alert";
 import { BackupService } from "@api/backup";
 import { ClusterService } from "@api/cluster";
 import { DiskService } from "@api/disk";
@@ -35,6 +36,7 @@ const transport = createConnectTransport({ baseUrl: "/", useBinaryFormat: true, 
 export const api = {
   access: createClient(AccessService, transport),
   address: createClient(AddressService, transport),
+  alert: createClient(AlertService, transport),
   backup: createClient(BackupService, transport),
   cluster: createClient(ClusterService, transport),
   disk: createClient(DiskService, transport),

@@ -1,10 +1,11 @@
 import { Role } from "@api/access";
 import { lateProblem } from "../actions/task";
 import { chosenContext } from "../api/login";
+import { AlertCount } from "../incident/Alerts";
 import { IncidentLine } from "../incident/Incidents";
 import { currentAt, watchState } from "../state/cluster";
 import { hasRole, outage, user } from "../state/status";
-import { capitalize, clockTime, enumText, userText } from "../text/format";
+import { capitalize, enumText, userText } from "../text/format";
 import { ProblemNote } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
 import { Prose } from "../ui/Prose";
@@ -26,6 +27,7 @@ export function Header({ view, isList }: { view: string; isList: boolean }) {
           links={views.map((name) => [capitalize(name || "cluster"), `#/${name}`])}
           current={view === "vms" ? "#/" : `#/${view}`}
         />
+        <AlertCount />
         <Connection />
         {user.value && (
           <span class="muted user" title={user.value.principal}>
@@ -73,7 +75,7 @@ function Outage() {
   return (
     <div class="outage bad" role="alert">
       <strong>
-        {title}. {currentAt.value && `This is the state at ${clockTime(currentAt.value)}.`}
+        {title}. {currentAt.value && "What runs now is unknown, and this page is out of date."}
       </strong>{" "}
       {reason} {advice && `Next: ${advice}.`}
       {more.length > 0 && (

@@ -3,11 +3,11 @@ import { describeAbsence } from "../model/node";
 import { hostOf } from "../model/vm";
 import { vms as allVMs } from "../state/cluster";
 import { absentNodes } from "../state/nodes";
-import { outage, status } from "../state/status";
-import { count, number, sentence } from "../text/format";
+import { outage } from "../state/status";
+import { count, number } from "../text/format";
 import { vmLink } from "../ui/links";
-import { Prose } from "../ui/Prose";
 import { AbsentNode } from "./AbsentNode";
+import { Alerts } from "./Alerts";
 import { Cause } from "./Cause";
 import { brokenOf, strandedOn } from "./outlook";
 
@@ -34,18 +34,8 @@ export function Incidents({ of }: { of?: VM[] }) {
         </p>
       )}
       <Broken vms={brokenOf(vms)} />
-      {!of && <BackupAlert />}
+      {!of && <Alerts />}
     </>
-  );
-}
-
-function BackupAlert() {
-  const alert = status.value?.backupAlerts[0];
-  if (!alert) return null;
-  return (
-    <p class="note warn">
-      <Prose text={sentence(alert.message)} /> <a href="#/backups">Show the backups</a>
-    </p>
   );
 }
 

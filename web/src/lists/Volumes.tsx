@@ -2,10 +2,11 @@ import { CopyState, VolumePhase, type Replication, type Volume, type VolumeCopy 
 import { Actions } from "../actions/Actions";
 import { createVolume, usersOf, useVolumes, volumeActions } from "../actions/volume";
 import { useBackupStatus } from "../backup/Backups";
-import type { State, Tone } from "../model/vm";
+import { alerted, type State, type Tone } from "../model/vm";
 import { volumeTitle } from "../model/volume";
 import { useGuards } from "../state/guards";
 import { absentNodes } from "../state/nodes";
+import { alertSubjects, isStale } from "../state/standing";
 import { ago, bytes, enumText } from "../text/format";
 import { Answer } from "../ui/Answer";
 import { Badge } from "../ui/Badge";
@@ -39,6 +40,7 @@ export function Volumes() {
               Name: (volume) => volumeTitle(volume.name),
               State: (volume) => <Badge {...volumeState(volume)} />,
               Size: (volume) => bytes(volume.spec?.sizeBytes),
+              Filled: filledText,
               Copies: (volume) => <Copies {...volume.status} />,
               "Used by": (volume) => vmLinks(usersOf(volume)),
               "Latest backup": lastBackupOf,
@@ -53,6 +55,15 @@ export function Volumes() {
   );
 }
 
+/** Returns how much of the space or of the inodes is used in the fullest file system. */
+function filledText({ status }: Volume) {
+  const shareOf = (used: bigint, available: bigint) => Number(used) / Number(used + available || 1n);
+  const shares = status?.content?.fileSystems
+    .filter((system) => system.usedInodes)
+    .flatMap((system) => [shareOf(system.usedBytes, system.availableBytes), shareOf(system.usedInodes, system.availableInodes)]);
+  return shares?.length ? `${Math.ceil(100 * Math.max(...shares))}%` : "";
+}
+
 const tones: Record<number, Tone> = {
   [VolumePhase.WAITING]: "idle",
   [VolumePhase.READY]: "good",
@@ -60,10 +71,13 @@ const tones: Record<number, Tone> = {
   [VolumePhase.LOST]: "bad",
 };
 
-function volumeState({ status }: Volume): State {
+function volumeState({ name, status }: Volume): State {
+  if (status?.content?.fileSystems.some((system) => system.damaged)) return { text: "Damaged", tone: "bad" };
+
   // The phase is the last report of the host.
   const isHostAbsent = absentNodes.value.some((node) => node.name === status?.node);
   if (isHostAbsent && status?.phase === VolumePhase.READY) return { text: "Unreachable", tone: "warn" };
+  if (alertSubjects.value.has(`volume/${name}`) && status?.phase === VolumePhase.READY) return alerted;
 
   return { text: enumText(VolumePhase, status?.phase), tone: tones[status?.phase ?? 0] ?? "busy" };
 }
@@ -83,6 +97,7 @@ export function Copies({ node, replication }: { node?: string; replication?: Rep
 }
 
 function copyState({ node, state, writer, percent }: VolumeCopy): State {
+  if (isStale.value) return { tone: "idle", text: node };
   if (state === CopyState.READY) return { tone: "good", text: `${node} ${writer ? "writer" : "in sync"}` };
   if (state === CopyState.CATCHING_UP) return { tone: "busy", text: `${node} at ${percent}%` };
   return {

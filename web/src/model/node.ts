@@ -1,6 +1,7 @@
 import { NodePhase, type Node } from "@api/node";
+import { isStale } from "../state/standing";
 import { codeText, enumText, time } from "../text/format";
-import type { State } from "./vm";
+import { unknown, type State } from "./vm";
 
 export const isAbsent = ({ status }: Node) =>
   status?.phase === NodePhase.UNREACHABLE || status?.phase === NodePhase.LOST;
@@ -29,6 +30,7 @@ export function describeAbsence(node: Node) {
 }
 
 export function nodeState(node: Node): State {
+  if (isStale.value) return unknown;
   if (isConfirmedOff(node)) return { text: "Off", tone: "bad" };
 
   const { spec, status } = node;

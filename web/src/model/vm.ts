@@ -1,5 +1,6 @@
 import { OnHostLoss } from "@api/spec";
 import { BootState, DesiredState, HealthState, MigrationState, VMPhase, type VM } from "@api/vm";
+import { alertSubjects, isStale } from "../state/standing";
 import { bytes, count } from "../text/format";
 import { plain } from "../text/plain";
 
@@ -30,7 +31,8 @@ const notReady: State = { text: "Not ready", tone: "busy" };
 const bootFailed: State = { text: "Boot failed", tone: "bad" };
 const degraded: State = { text: "Degraded", tone: "warn" };
 const unhealthy: State = { text: "Unhealthy", tone: "bad" };
-const unknown: State = { text: "Unknown", tone: "warn" };
+export const alerted: State = { text: "Needs attention", tone: "warn" };
+export const unknown: State = { text: "Unknown", tone: "warn" };
 
 /** The reasons that matter more than the phase. With a disk that hangs, for example, the phase stays RUNNING. */
 const reasons = new Map<string, State>([
@@ -55,6 +57,7 @@ export const vmStates = [
   bootFailed,
   degraded,
   unhealthy,
+  alerted,
   unknown,
 ];
 
@@ -63,6 +66,26 @@ export const isHeldUp = (vm: VM) => reasons.has(vm.status?.reason ?? "");
 
 /** Returns one of vmStates. */
 export function vmState(vm: VM): State {
+  if (isStale.value) return unknown;
+
+  const state = reportedState(vm);
+  return state.tone === "good" && hasAlert(vm) ? alerted : state;
+}
+
+/** Reports whether an alert fires for a VM, or for one of its containers, volumes or disks. */
+export function hasAlert({ name, status, containers }: VM) {
+  const subjects = alertSubjects.value;
+  if (!subjects.size) return false;
+
+  return [
+    `vm/${name}`,
+    ...containers.map((container) => `vm/${container.name}`),
+    ...(status?.volumes.map(({ volume }) => `volume/${volume}`) ?? []),
+    ...(status?.disks.map((disk) => `volume/${name}/${disk.name}`) ?? []),
+  ].some((subject) => subjects.has(subject));
+}
+
+function reportedState(vm: VM): State {
   const ofReason = reasons.get(vm.status?.reason ?? "");
   if (ofReason) return ofReason;
 
@@ -84,6 +107,7 @@ function guestState({ status }: VM) {
 /** Returns the result of the health check of a running VM. */
 export function healthOf(vm: VM) {
   if (!isRunning(vm)) return "";
+  if (isStale.value) return unknown.text;
   switch (vm.status?.health) {
     case HealthState.HEALTHY:
       return "Healthy";

@@ -1,11 +1,12 @@
 // What can't be watched: the quorum and the role of the user.
 import { Role, type CheckAccessResponse } from "@api/access";
 import type { ClusterStatus } from "@api/cluster";
-import { computed, signal } from "@preact/signals";
+import { computed, effect, signal } from "@preact/signals";
 import { api } from "../api/client";
 import { problemOf, type Problem } from "../api/problem";
 import { repeat } from "../api/repeat";
 import { watchState } from "./cluster";
+import { isStale } from "./standing";
 
 export const status = signal<ClusterStatus>();
 export const user = signal<CheckAccessResponse>();
@@ -27,6 +28,8 @@ const role = computed(() => user.value?.role ?? Role.NONE);
 export const hasRole = (least: Role) => role.value >= least;
 
 export function followStatus() {
+  effect(() => void (isStale.value = !!outage.value));
+
   async function readStatus(signal: AbortSignal) {
     status.value = (await api.cluster.getCluster({ rehearse: true }, { signal, timeoutMs: 12_000 })).status;
     statusProblem.value = undefined;

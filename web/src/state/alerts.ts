@@ -1,0 +1,26 @@
+// The alerts that fire. Pending ones are left out, because each deploy and restart has some.
+import type { Alert } from "@api/alert";
+import { signal } from "@preact/signals";
+import { api } from "../api/client";
+import { repeat } from "../api/repeat";
+import { timeoutMs } from "./query";
+import { alertSubjects } from "./standing";
+
+/** This is undefined until the first answer, and after a failed call. */
+export const alerts = signal<Alert[]>();
+
+function publish(firing?: Alert[]) {
+  alerts.value = firing;
+
+  // A new set would render all tiles again.
+  const subjects = new Set(firing?.map((alert) => alert.subject));
+  if ([...subjects].join() !== [...alertSubjects.peek()].join()) alertSubjects.value = subjects;
+}
+
+export function followAlerts() {
+  async function readAlerts(signal: AbortSignal) {
+    const list = await api.alert.listAlerts({}, { signal, timeoutMs });
+    publish(list.alerts.filter((alert) => !alert.pending));
+  }
+  repeat(3000, readAlerts, () => publish(undefined));
+}

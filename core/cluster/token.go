@@ -153,6 +153,7 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		Creator:    tx.cmd.Principal,
 		Deadline:   tx.meta.LoggedTime + lifetime,
 		ExpireTime: tx.timeAfter(int64(lifetime)),
+		LifetimeMs: op.LifetimeMs,
 	}
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
 		token.NodeRole = tx.Voting().InvitedRole(op.NodeRole)
@@ -164,12 +165,11 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	// The holder of a token could otherwise keep its rights permanently, by creating the next one in time.
 	if parent := tx.token(tx.cmd.Credential.GetToken()); parent != nil {
 		token.Deadline = min(token.Deadline, parent.Deadline)
+		token.LifetimeMs = (token.Deadline - tx.meta.LoggedTime) / record.Millisecond
 		if token.ExpireTime.AsTime().After(parent.ExpireTime.AsTime()) {
 			token.ExpireTime = parent.ExpireTime
 		}
 	}
-
-	token.LifetimeMs = (token.Deadline - tx.meta.LoggedTime) / record.Millisecond
 
 	tx.putRecord(tokenPrefix+token.Hash, token)
 	tx.addEvent(vocab.EventTokenCreated, "", "", record.DescribeToken(token))

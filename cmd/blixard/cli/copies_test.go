@@ -130,10 +130,10 @@ func (c *copyCluster) silence(node int) {
 
 func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 	c := newCopyCluster(t, 3)
-	c.want("volume create data --size 16 --node n1 -o wide", `^data +16Mi +- +n1 +- +ready`)
+	c.want("volume create data --size 16 --node n1 -o wide", `^data +16Mi +n1 +- +ready`)
 	c.wantProgress(c.createVM("--volume data --copies 2"), "volume data on n1 (writer), n2 (42%)",
 		`^Copies of disk root: n1 \(writer\), n2$`, "db starts on n2 with all its data$", "!Warning", `!Volume db\.root`)
-	c.want("volume list", `^data +16Mi +n1 \(writer\), n2 +db +ready`, "!root")
+	c.want("volume list", `^data +16Mi +- +n1 \(writer\), n2 +db +ready`, "!root")
 	c.want("disk list", `^db +root +n1 \(writer\), n2 +ready +persistent\n\z`)
 	c.want("vm get db --spec", "^copies: 2$", `!db\.root`)
 	c.want("vm get db -o json", `"survives_host_loss": +true`)

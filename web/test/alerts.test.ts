@@ -21,7 +21,9 @@ test("an alert is shown until it ends, and no state is shown without a quorum", 
   });
 
   await test.step("the front page is not green while it fires, and each view counts it", async () => {
-    await expect(alerts).toContainText(/VolumeDamaged: The file system of the volume data is damaged.*volume check data/);
+    await expect(alerts).toContainText(
+      /VolumeDamaged: The file system of the volume data is damaged.*volume check data/,
+    );
     await expect(greenNote).toBeHidden();
     await web.audit();
 

@@ -148,7 +148,10 @@ test.describe("one machine", () => {
 });
 
 test("a VM with a full volume is not green", () => {
-  const vm = create(VMSchema, { name: "db", status: { phase: VMPhase.VM_PHASE_RUNNING, volumes: [{ volume: "data" }] } });
+  const vm = create(VMSchema, {
+    name: "db",
+    status: { phase: VMPhase.VM_PHASE_RUNNING, volumes: [{ volume: "data" }] },
+  });
   alertSubjects.value = new Set(["volume/data"]);
   expect(vmState(vm).tone).toBe("warn");
   alertSubjects.value = new Set(["volume/other"]);

@@ -60,7 +60,10 @@ function filledText({ status }: Volume) {
   const shareOf = (used: bigint, available: bigint) => Number(used) / Number(used + available || 1n);
   const shares = status?.content?.fileSystems
     .filter((system) => system.usedInodes)
-    .flatMap((system) => [shareOf(system.usedBytes, system.availableBytes), shareOf(system.usedInodes, system.availableInodes)]);
+    .flatMap((system) => [
+      shareOf(system.usedBytes, system.availableBytes),
+      shareOf(system.usedInodes, system.availableInodes),
+    ]);
   return shares?.length ? `${Math.ceil(100 * Math.max(...shares))}%` : "";
 }
 

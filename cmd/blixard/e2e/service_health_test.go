@@ -117,7 +117,7 @@ func TestBackupAfterACrashPassesTheFileSystemCheck(t *testing.T) {
 	c.Must("volume", "grow", "data", "--size", "9GiB")
 	c.Must("restart", "db")
 	c.Must("exec", "db", "sync")
-	c.expectOutput(`data +9Gi +.* \([12]%\)`, "volume", "list")
+	c.expectOutput(`data +9216Mi +.* \([12]%\)`, "volume", "list")
 
 	// At the power cut, the journals have changes, and a deleted file is open.
 	c.Run("exec", "db", "sh", "-c", "cd /data; exec 3>open; seq 9999 >&3; sync; rm open; mkdir a /b; seq 999 | tee a/file >/b/file; "+

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
@@ -124,10 +125,9 @@ func (tx *tx) addSessionItem(item *logv1.SessionItem) {
 	tx.putRecord(sessionKey(session.Id), session)
 }
 
-// keepVolumes removes a VM's volumes from all sessions, which makes them permanent. A VM that is deleted after its end
-// only borrows them, as that of a check of their file systems does.
+// keepVolumes removes a VM's volumes from all sessions, which makes them permanent.
 func (tx *tx) keepVolumes(vm *logv1.VM) {
-	if len(vm.Spec.Volumes) == 0 || vm.Spec.DeleteAfterEnd {
+	if len(vm.Spec.Volumes) == 0 || onlyChecksVolumes(vm) {
 		return
 	}
 
@@ -250,10 +250,17 @@ func (tx *tx) removeItem(item *logv1.SessionItem) bool {
 	return true
 }
 
-// isBorrowed reports whether a VM that is deleted after its end holds the volume with a uid.
+// onlyChecksVolumes reports whether a VM is temporary and writes no volume, as the check in 'backup verify'.
+// Such a VM only borrows the volumes of a session. What any other VM writes must outlive the session, also with --rm.
+func onlyChecksVolumes(vm *logv1.VM) bool {
+	writes := func(mount *blixardv1.VolumeMount) bool { return !mount.ReadOnly }
+	return vm.Spec.DeleteAfterEnd && !slices.ContainsFunc(vm.Spec.Volumes, writes)
+}
+
+// isBorrowed reports whether a VM that only checks it holds the volume with a uid.
 func (s *State) isBorrowed(volume string) bool {
 	for vm := range s.VolumeUses(volume) {
-		if vm.Spec.DeleteAfterEnd {
+		if onlyChecksVolumes(vm) {
 			return true
 		}
 	}

@@ -97,7 +97,7 @@ func TestSessionDeletesAVolumeAfterItsTemporaryVM(t *testing.T) {
 	s := equippedScene(t)
 	id := s.openSession()
 	s.acceptIn(id, volumeOp("scratch", 30, "ant"))
-	spec := specWithVolumes("scratch")
+	spec := specWithVolumes("scratch:ro")
 	spec.DeleteAfterEnd = true
 	spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	s.accept(createCmd("check", spec))
@@ -111,6 +111,21 @@ func TestSessionDeletesAVolumeAfterItsTemporaryVM(t *testing.T) {
 	s.expireSessions()
 	if v := s.Volume("scratch"); v != nil && !v.IsDeleting() {
 		t.Error("the volume stays")
+	}
+}
+
+func TestSessionKeepsAVolumeThatATemporaryVMHasWritten(t *testing.T) {
+	s := equippedScene(t)
+	s.acceptIn(s.openSession(), volumeOp("data", 30, "ant"))
+	spec := specWithVolumes("data")
+	spec.DeleteAfterEnd = true
+	spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.accept(createCmd("import", spec))
+
+	s.deleteAndAck("import")
+	s.expireSessions()
+	if v := s.Volume("data"); v == nil || v.IsDeleting() {
+		t.Error("the end of the session has deleted the volume")
 	}
 }
 

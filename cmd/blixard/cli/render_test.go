@@ -248,6 +248,9 @@ func TestMatrix(t *testing.T) {
 		"volume-behind-placement": {
 			"name: x\nnixos: {modules: [{inline: '{ microvm.volumes = [ { image = \"x.img\"; mountPoint = \"/x\"; size = 1; } ]; }'}]}",
 			"a module adds to microvm.volumes"},
+		"interface-behind-isolation": {
+			"name: x\nhypervisor: qemu\nnixos: {modules: [{inline: '{ microvm.interfaces = [ { type = \"user\"; id = \"out\"; mac = \"02:00:00:00:00:09\"; } ]; }'}]}",
+			"a module adds to microvm.interfaces"},
 		"state-without-a-volume": {
 			"name: x\nnixos: {modules: [{flake_part: database}]}",
 			"- {path: database.img, size: 4096MiB, mount_point: /var/lib/postgresql}"},

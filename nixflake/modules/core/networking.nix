@@ -53,6 +53,11 @@ in
         assertion = cfg.hypervisor != "qemu" -> ! lib.any (network: network ? user || network.type or null == "user") cfg.networks;
         message = "VM ${hostName}: ${cfg.hypervisor} has no user network; use a tap, or qemu.";
       }
+      {
+        # A trial restore and 'backup verify' isolate a VM by what its spec has.
+        assertion = cfg.accounted -> lib.length config.microvm.interfaces == lib.length cfg.networks;
+        message = "VM ${hostName}: a module adds to microvm.interfaces; list them in the VM's spec, or use a flake of your own.";
+      }
     ];
   };
 }

@@ -445,6 +445,8 @@ type BackupStatus struct {
 	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// What the last pruning has left undone, for people; empty: nothing.
 	PruningWarning string `protobuf:"bytes,9,opt,name=pruning_warning,json=pruningWarning,proto3" json:"pruning_warning,omitempty"`
+	// Unset: the repository was not measured yet.
+	RepositorySize *RepositorySize `protobuf:"bytes,20,opt,name=repository_size,json=repositorySize,proto3" json:"repository_size,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -549,6 +551,68 @@ func (x *BackupStatus) GetPruningWarning() string {
 	return ""
 }
 
+func (x *BackupStatus) GetRepositorySize() *RepositorySize {
+	if x != nil {
+		return x.RepositorySize
+	}
+	return nil
+}
+
+// RepositorySize is measured after each round of backups, and after each deletion.
+type RepositorySize struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The data of all backups, after deduplication and compression.
+	SizeBytes uint64 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// When a server has measured it.
+	MeasureTime   *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=measure_time,json=measureTime,proto3" json:"measure_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepositorySize) Reset() {
+	*x = RepositorySize{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepositorySize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepositorySize) ProtoMessage() {}
+
+func (x *RepositorySize) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepositorySize.ProtoReflect.Descriptor instead.
+func (*RepositorySize) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RepositorySize) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *RepositorySize) GetMeasureTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MeasureTime
+	}
+	return nil
+}
+
 // BackupSubject is a VM, a volume or the cluster, with the results of its newest backups.
 type BackupSubject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -577,7 +641,7 @@ type BackupSubject struct {
 
 func (x *BackupSubject) Reset() {
 	*x = BackupSubject{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[5]
+	mi := &file_blixard_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -589,7 +653,7 @@ func (x *BackupSubject) String() string {
 func (*BackupSubject) ProtoMessage() {}
 
 func (x *BackupSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[5]
+	mi := &file_blixard_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -602,7 +666,7 @@ func (x *BackupSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSubject.ProtoReflect.Descriptor instead.
 func (*BackupSubject) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupSubject) GetKind() BackupKind {
@@ -702,7 +766,7 @@ type BackupAttempt struct {
 
 func (x *BackupAttempt) Reset() {
 	*x = BackupAttempt{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[6]
+	mi := &file_blixard_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +778,7 @@ func (x *BackupAttempt) String() string {
 func (*BackupAttempt) ProtoMessage() {}
 
 func (x *BackupAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[6]
+	mi := &file_blixard_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +791,7 @@ func (x *BackupAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupAttempt.ProtoReflect.Descriptor instead.
 func (*BackupAttempt) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BackupAttempt) GetRevision() uint64 {
@@ -822,7 +886,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[7]
+	mi := &file_blixard_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +898,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[7]
+	mi := &file_blixard_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +911,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Backup) GetId() string {
@@ -940,7 +1004,7 @@ type EnableBackupsRequest struct {
 
 func (x *EnableBackupsRequest) Reset() {
 	*x = EnableBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[8]
+	mi := &file_blixard_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1016,7 @@ func (x *EnableBackupsRequest) String() string {
 func (*EnableBackupsRequest) ProtoMessage() {}
 
 func (x *EnableBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[8]
+	mi := &file_blixard_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +1029,7 @@ func (x *EnableBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableBackupsRequest.ProtoReflect.Descriptor instead.
 func (*EnableBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *EnableBackupsRequest) GetRequestId() string {
@@ -998,7 +1062,7 @@ type DisableBackupsRequest struct {
 
 func (x *DisableBackupsRequest) Reset() {
 	*x = DisableBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1074,7 @@ func (x *DisableBackupsRequest) String() string {
 func (*DisableBackupsRequest) ProtoMessage() {}
 
 func (x *DisableBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1087,7 @@ func (x *DisableBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableBackupsRequest.ProtoReflect.Descriptor instead.
 func (*DisableBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DisableBackupsRequest) GetRequestId() string {
@@ -1046,7 +1110,7 @@ type StartBackupsRequest struct {
 
 func (x *StartBackupsRequest) Reset() {
 	*x = StartBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1122,7 @@ func (x *StartBackupsRequest) String() string {
 func (*StartBackupsRequest) ProtoMessage() {}
 
 func (x *StartBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1135,7 @@ func (x *StartBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartBackupsRequest.ProtoReflect.Descriptor instead.
 func (*StartBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StartBackupsRequest) GetRequestId() string {
@@ -1110,7 +1174,7 @@ type ResumePruningRequest struct {
 
 func (x *ResumePruningRequest) Reset() {
 	*x = ResumePruningRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1186,7 @@ func (x *ResumePruningRequest) String() string {
 func (*ResumePruningRequest) ProtoMessage() {}
 
 func (x *ResumePruningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1199,7 @@ func (x *ResumePruningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePruningRequest.ProtoReflect.Descriptor instead.
 func (*ResumePruningRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ResumePruningRequest) GetRequestId() string {
@@ -1181,7 +1245,7 @@ type BackupWriter struct {
 
 func (x *BackupWriter) Reset() {
 	*x = BackupWriter{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1257,7 @@ func (x *BackupWriter) String() string {
 func (*BackupWriter) ProtoMessage() {}
 
 func (x *BackupWriter) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1270,7 @@ func (x *BackupWriter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupWriter.ProtoReflect.Descriptor instead.
 func (*BackupWriter) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BackupWriter) GetClusterId() string {
@@ -1241,7 +1305,7 @@ type AcceptBackupLossRequest struct {
 
 func (x *AcceptBackupLossRequest) Reset() {
 	*x = AcceptBackupLossRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1317,7 @@ func (x *AcceptBackupLossRequest) String() string {
 func (*AcceptBackupLossRequest) ProtoMessage() {}
 
 func (x *AcceptBackupLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1330,7 @@ func (x *AcceptBackupLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptBackupLossRequest.ProtoReflect.Descriptor instead.
 func (*AcceptBackupLossRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AcceptBackupLossRequest) GetRequestId() string {
@@ -1293,7 +1357,7 @@ type GetBackupStatusRequest struct {
 
 func (x *GetBackupStatusRequest) Reset() {
 	*x = GetBackupStatusRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1369,7 @@ func (x *GetBackupStatusRequest) String() string {
 func (*GetBackupStatusRequest) ProtoMessage() {}
 
 func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1382,7 @@ func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupStatusRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetBackupStatusRequest) GetStale() bool {
@@ -1338,7 +1402,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1350,7 +1414,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1363,7 +1427,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListBackupsRequest) GetName() string {
@@ -1386,7 +1450,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1462,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1475,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*Backup {
@@ -1435,6 +1499,124 @@ func (x *ListBackupsResponse) GetMissing() []*Backup {
 	return nil
 }
 
+type DeleteBackupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each is at least 8 digits of the id of a backup, or the name of a project, a VM or a volume. A name stands for all backups
+	// of this cluster that contain it.
+	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	// Only return the backups that would be deleted.
+	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteBackupsRequest) Reset() {
+	*x = DeleteBackupsRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteBackupsRequest) ProtoMessage() {}
+
+func (x *DeleteBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteBackupsRequest.ProtoReflect.Descriptor instead.
+func (*DeleteBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *DeleteBackupsRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *DeleteBackupsRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type DeleteBackupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The present step, for people. Empty in the last message.
+	Message string `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
+	// Only in the last message: the deleted backups, oldest first.
+	Backups []*Backup `protobuf:"bytes,2,rep,name=backups,proto3" json:"backups,omitempty"`
+	// By how much the repository has shrunk. Data that other backups share stay.
+	FreedBytes    uint64 `protobuf:"varint,3,opt,name=freed_bytes,json=freedBytes,proto3" json:"freed_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteBackupsResponse) Reset() {
+	*x = DeleteBackupsResponse{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteBackupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteBackupsResponse) ProtoMessage() {}
+
+func (x *DeleteBackupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteBackupsResponse.ProtoReflect.Descriptor instead.
+func (*DeleteBackupsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DeleteBackupsResponse) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *DeleteBackupsResponse) GetBackups() []*Backup {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+func (x *DeleteBackupsResponse) GetFreedBytes() uint64 {
+	if x != nil {
+		return x.FreedBytes
+	}
+	return 0
+}
+
 type GetRecoverySheetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1443,7 +1625,7 @@ type GetRecoverySheetRequest struct {
 
 func (x *GetRecoverySheetRequest) Reset() {
 	*x = GetRecoverySheetRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1637,7 @@ func (x *GetRecoverySheetRequest) String() string {
 func (*GetRecoverySheetRequest) ProtoMessage() {}
 
 func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1650,7 @@ func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecoverySheetRequest.ProtoReflect.Descriptor instead.
 func (*GetRecoverySheetRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 var File_blixard_v1_backup_proto protoreflect.FileDescriptor
@@ -1508,7 +1690,7 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12?\n" +
-	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xb1\x03\n" +
+	"\vcredentials\x18\x04 \x01(\v2\x1d.blixard.v1.BackupCredentialsR\vcredentials\"\xf6\x03\n" +
 	"\fBackupStatus\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x126\n" +
 	"\bsettings\x18\x02 \x01(\v2\x1a.blixard.v1.BackupSettingsR\bsettings\x125\n" +
@@ -1520,7 +1702,12 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"hasWebhook\x12<\n" +
 	"\fother_writer\x18\x8e\a \x01(\v2\x18.blixard.v1.BackupWriterR\votherWriter\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x04R\brevision\x12'\n" +
-	"\x0fpruning_warning\x18\t \x01(\tR\x0epruningWarning\"\x9d\x03\n" +
+	"\x0fpruning_warning\x18\t \x01(\tR\x0epruningWarning\x12C\n" +
+	"\x0frepository_size\x18\x14 \x01(\v2\x1a.blixard.v1.RepositorySizeR\x0erepositorySize\"n\n" +
+	"\x0eRepositorySize\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12=\n" +
+	"\fmeasure_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vmeasureTime\"\x9d\x03\n" +
 	"\rBackupSubject\x12*\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1602,14 +1789,22 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x13ListBackupsResponse\x12,\n" +
 	"\abackups\x18\x01 \x03(\v2\x12.blixard.v1.BackupR\abackups\x12\x16\n" +
 	"\x06damage\x18\x02 \x01(\tR\x06damage\x12,\n" +
-	"\amissing\x18\x03 \x03(\v2\x12.blixard.v1.BackupR\amissing\"\x19\n" +
+	"\amissing\x18\x03 \x03(\v2\x12.blixard.v1.BackupR\amissing\"E\n" +
+	"\x14DeleteBackupsRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"\x80\x01\n" +
+	"\x15DeleteBackupsResponse\x12\x18\n" +
+	"\amessage\x18\x01 \x01(\tR\amessage\x12,\n" +
+	"\abackups\x18\x02 \x03(\v2\x12.blixard.v1.BackupR\abackups\x12\x1f\n" +
+	"\vfreed_bytes\x18\x03 \x01(\x04R\n" +
+	"freedBytes\"\x19\n" +
 	"\x17GetRecoverySheetRequest*n\n" +
 	"\n" +
 	"BackupKind\x12\x1b\n" +
 	"\x17BACKUP_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13BACKUP_KIND_CLUSTER\x10\x01\x12\x12\n" +
 	"\x0eBACKUP_KIND_VM\x10\x02\x12\x16\n" +
-	"\x12BACKUP_KIND_VOLUME\x10\x032\x95\x05\n" +
+	"\x12BACKUP_KIND_VOLUME\x10\x032\xed\x05\n" +
 	"\rBackupService\x12K\n" +
 	"\rEnableBackups\x12 .blixard.v1.EnableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12M\n" +
 	"\x0eDisableBackups\x12!.blixard.v1.DisableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12I\n" +
@@ -1617,7 +1812,8 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x10AcceptBackupLoss\x12#.blixard.v1.AcceptBackupLossRequest\x1a\x18.blixard.v1.BackupStatus\x12K\n" +
 	"\rResumePruning\x12 .blixard.v1.ResumePruningRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
 	"\x0fGetBackupStatus\x12\".blixard.v1.GetBackupStatusRequest\x1a\x18.blixard.v1.BackupStatus\"\x03\x90\x02\x01\x12S\n" +
-	"\vListBackups\x12\x1e.blixard.v1.ListBackupsRequest\x1a\x1f.blixard.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12R\n" +
+	"\vListBackups\x12\x1e.blixard.v1.ListBackupsRequest\x1a\x1f.blixard.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\rDeleteBackups\x12 .blixard.v1.DeleteBackupsRequest\x1a!.blixard.v1.DeleteBackupsResponse0\x01\x12R\n" +
 	"\x10GetRecoverySheet\x12#.blixard.v1.GetRecoverySheetRequest\x1a\x19.blixard.v1.RecoverySheetB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -1633,7 +1829,7 @@ func file_blixard_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_blixard_v1_backup_proto_goTypes = []any{
 	(BackupKind)(0),                 // 0: blixard.v1.BackupKind
 	(*BackupSettings)(nil),          // 1: blixard.v1.BackupSettings
@@ -1641,63 +1837,71 @@ var file_blixard_v1_backup_proto_goTypes = []any{
 	(*BackupCredentials)(nil),       // 3: blixard.v1.BackupCredentials
 	(*RecoverySheet)(nil),           // 4: blixard.v1.RecoverySheet
 	(*BackupStatus)(nil),            // 5: blixard.v1.BackupStatus
-	(*BackupSubject)(nil),           // 6: blixard.v1.BackupSubject
-	(*BackupAttempt)(nil),           // 7: blixard.v1.BackupAttempt
-	(*Backup)(nil),                  // 8: blixard.v1.Backup
-	(*EnableBackupsRequest)(nil),    // 9: blixard.v1.EnableBackupsRequest
-	(*DisableBackupsRequest)(nil),   // 10: blixard.v1.DisableBackupsRequest
-	(*StartBackupsRequest)(nil),     // 11: blixard.v1.StartBackupsRequest
-	(*ResumePruningRequest)(nil),    // 12: blixard.v1.ResumePruningRequest
-	(*BackupWriter)(nil),            // 13: blixard.v1.BackupWriter
-	(*AcceptBackupLossRequest)(nil), // 14: blixard.v1.AcceptBackupLossRequest
-	(*GetBackupStatusRequest)(nil),  // 15: blixard.v1.GetBackupStatusRequest
-	(*ListBackupsRequest)(nil),      // 16: blixard.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),     // 17: blixard.v1.ListBackupsResponse
-	(*GetRecoverySheetRequest)(nil), // 18: blixard.v1.GetRecoverySheetRequest
-	(*Alert)(nil),                   // 19: blixard.v1.Alert
-	(*timestamppb.Timestamp)(nil),   // 20: google.protobuf.Timestamp
+	(*RepositorySize)(nil),          // 6: blixard.v1.RepositorySize
+	(*BackupSubject)(nil),           // 7: blixard.v1.BackupSubject
+	(*BackupAttempt)(nil),           // 8: blixard.v1.BackupAttempt
+	(*Backup)(nil),                  // 9: blixard.v1.Backup
+	(*EnableBackupsRequest)(nil),    // 10: blixard.v1.EnableBackupsRequest
+	(*DisableBackupsRequest)(nil),   // 11: blixard.v1.DisableBackupsRequest
+	(*StartBackupsRequest)(nil),     // 12: blixard.v1.StartBackupsRequest
+	(*ResumePruningRequest)(nil),    // 13: blixard.v1.ResumePruningRequest
+	(*BackupWriter)(nil),            // 14: blixard.v1.BackupWriter
+	(*AcceptBackupLossRequest)(nil), // 15: blixard.v1.AcceptBackupLossRequest
+	(*GetBackupStatusRequest)(nil),  // 16: blixard.v1.GetBackupStatusRequest
+	(*ListBackupsRequest)(nil),      // 17: blixard.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),     // 18: blixard.v1.ListBackupsResponse
+	(*DeleteBackupsRequest)(nil),    // 19: blixard.v1.DeleteBackupsRequest
+	(*DeleteBackupsResponse)(nil),   // 20: blixard.v1.DeleteBackupsResponse
+	(*GetRecoverySheetRequest)(nil), // 21: blixard.v1.GetRecoverySheetRequest
+	(*Alert)(nil),                   // 22: blixard.v1.Alert
+	(*timestamppb.Timestamp)(nil),   // 23: google.protobuf.Timestamp
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: blixard.v1.BackupSettings.retention:type_name -> blixard.v1.BackupRetention
 	3,  // 1: blixard.v1.RecoverySheet.credentials:type_name -> blixard.v1.BackupCredentials
 	1,  // 2: blixard.v1.BackupStatus.settings:type_name -> blixard.v1.BackupSettings
-	6,  // 3: blixard.v1.BackupStatus.subjects:type_name -> blixard.v1.BackupSubject
-	19, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
-	13, // 5: blixard.v1.BackupStatus.other_writer:type_name -> blixard.v1.BackupWriter
-	0,  // 6: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
-	20, // 7: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
-	7,  // 8: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
-	7,  // 9: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
-	7,  // 10: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
-	20, // 11: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
-	20, // 12: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
-	0,  // 13: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
-	20, // 14: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
-	1,  // 15: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
-	3,  // 16: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
-	8,  // 17: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
-	8,  // 18: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
-	9,  // 19: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
-	10, // 20: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
-	11, // 21: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
-	14, // 22: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
-	12, // 23: blixard.v1.BackupService.ResumePruning:input_type -> blixard.v1.ResumePruningRequest
-	15, // 24: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
-	16, // 25: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
-	18, // 26: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
-	5,  // 27: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 28: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 29: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 30: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
-	5,  // 31: blixard.v1.BackupService.ResumePruning:output_type -> blixard.v1.BackupStatus
-	5,  // 32: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
-	17, // 33: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
-	4,  // 34: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
-	27, // [27:35] is the sub-list for method output_type
-	19, // [19:27] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	7,  // 3: blixard.v1.BackupStatus.subjects:type_name -> blixard.v1.BackupSubject
+	22, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
+	14, // 5: blixard.v1.BackupStatus.other_writer:type_name -> blixard.v1.BackupWriter
+	6,  // 6: blixard.v1.BackupStatus.repository_size:type_name -> blixard.v1.RepositorySize
+	23, // 7: blixard.v1.RepositorySize.measure_time:type_name -> google.protobuf.Timestamp
+	0,  // 8: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
+	23, // 9: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
+	8,  // 10: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
+	8,  // 11: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
+	8,  // 12: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
+	23, // 13: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
+	23, // 14: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
+	0,  // 15: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
+	23, // 16: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	1,  // 17: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
+	3,  // 18: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
+	9,  // 19: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
+	9,  // 20: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
+	9,  // 21: blixard.v1.DeleteBackupsResponse.backups:type_name -> blixard.v1.Backup
+	10, // 22: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
+	11, // 23: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
+	12, // 24: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
+	15, // 25: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
+	13, // 26: blixard.v1.BackupService.ResumePruning:input_type -> blixard.v1.ResumePruningRequest
+	16, // 27: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
+	17, // 28: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
+	19, // 29: blixard.v1.BackupService.DeleteBackups:input_type -> blixard.v1.DeleteBackupsRequest
+	21, // 30: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
+	5,  // 31: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 32: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 33: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 34: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
+	5,  // 35: blixard.v1.BackupService.ResumePruning:output_type -> blixard.v1.BackupStatus
+	5,  // 36: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
+	18, // 37: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
+	20, // 38: blixard.v1.BackupService.DeleteBackups:output_type -> blixard.v1.DeleteBackupsResponse
+	4,  // 39: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
+	31, // [31:40] is the sub-list for method output_type
+	22, // [22:31] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }
@@ -1713,7 +1917,7 @@ func file_blixard_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_backup_proto_rawDesc), len(file_blixard_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -378,8 +378,10 @@ type Settings struct {
 	TrashRequested *durationpb.Duration `protobuf:"bytes,31,opt,name=trash_requested,json=trashRequested,proto3" json:"trash_requested,omitempty"`
 	// How long the trash keeps a disk that the cluster has deleted by itself (default 168 h).
 	TrashInferred *durationpb.Duration `protobuf:"bytes,32,opt,name=trash_inferred,json=trashInferred,proto3" json:"trash_inferred,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// How long an image that a deploy has pulled or built is kept after its last use (default 168 h).
+	ImageRetention *durationpb.Duration `protobuf:"bytes,40,opt,name=image_retention,json=imageRetention,proto3" json:"image_retention,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -555,6 +557,13 @@ func (x *Settings) GetTrashRequested() *durationpb.Duration {
 func (x *Settings) GetTrashInferred() *durationpb.Duration {
 	if x != nil {
 		return x.TrashInferred
+	}
+	return nil
+}
+
+func (x *Settings) GetImageRetention() *durationpb.Duration {
+	if x != nil {
+		return x.ImageRetention
 	}
 	return nil
 }
@@ -2556,7 +2565,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x15configuration_pending\x18/ \x01(\bR\x14configurationPending\x12\x1c\n" +
 	"\trehearsal\x18\x1e \x01(\tR\trehearsal\x12\x18\n" +
 	"\abackups\x18\x1f \x01(\tR\abackups\x126\n" +
-	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\xa8\t\n" +
+	"\rbackup_alerts\x18  \x03(\v2\x11.blixard.v1.AlertR\fbackupAlerts\"\xec\t\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -2581,7 +2590,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x0fverify_interval\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\x0everifyInterval\x12@\n" +
 	"\x0eserver_absence\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\rserverAbsence\x12B\n" +
 	"\x0ftrash_requested\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x0etrashRequested\x12@\n" +
-	"\x0etrash_inferred\x18  \x01(\v2\x19.google.protobuf.DurationR\rtrashInferredB\f\n" +
+	"\x0etrash_inferred\x18  \x01(\v2\x19.google.protobuf.DurationR\rtrashInferred\x12B\n" +
+	"\x0fimage_retention\x18( \x01(\v2\x19.google.protobuf.DurationR\x0eimageRetentionB\f\n" +
 	"\n" +
 	"_block_lan\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
@@ -2828,63 +2838,64 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	39, // 15: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
 	39, // 16: blixard.v1.Settings.trash_requested:type_name -> google.protobuf.Duration
 	39, // 17: blixard.v1.Settings.trash_inferred:type_name -> google.protobuf.Duration
-	40, // 18: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	3,  // 19: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	37, // 20: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	3,  // 21: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	4,  // 22: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	37, // 23: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	1,  // 24: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	26, // 25: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
-	27, // 26: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
-	27, // 27: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
-	23, // 28: blixard.v1.Restore.misfits:type_name -> blixard.v1.Misfit
-	24, // 29: blixard.v1.Restore.trial:type_name -> blixard.v1.TrialReport
-	37, // 30: blixard.v1.TrialReport.start_time:type_name -> google.protobuf.Timestamp
-	39, // 31: blixard.v1.TrialReport.data_duration:type_name -> google.protobuf.Duration
-	25, // 32: blixard.v1.TrialReport.items:type_name -> blixard.v1.TrialItem
-	0,  // 33: blixard.v1.TrialItem.result:type_name -> blixard.v1.TrialResult
-	39, // 34: blixard.v1.TrialItem.duration:type_name -> google.protobuf.Duration
-	28, // 35: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
-	37, // 36: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
-	34, // 37: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
-	5,  // 38: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	6,  // 39: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	8,  // 40: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	9,  // 41: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	10, // 42: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	11, // 43: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	12, // 44: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	13, // 45: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	14, // 46: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	15, // 47: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	18, // 48: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	21, // 49: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
-	29, // 50: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
-	20, // 51: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	31, // 52: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	33, // 53: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
-	1,  // 54: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	7,  // 55: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	1,  // 56: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	1,  // 57: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	36, // 58: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	3,  // 59: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	3,  // 60: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	4,  // 61: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	4,  // 62: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	16, // 63: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	19, // 64: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	22, // 65: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
-	30, // 66: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
-	1,  // 67: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	32, // 68: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	35, // 69: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
-	54, // [54:70] is the sub-list for method output_type
-	38, // [38:54] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	39, // 18: blixard.v1.Settings.image_retention:type_name -> google.protobuf.Duration
+	40, // 19: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	3,  // 20: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	37, // 21: blixard.v1.RemoveNodeRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	3,  // 22: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	4,  // 23: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	37, // 24: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 25: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	26, // 26: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
+	27, // 27: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
+	27, // 28: blixard.v1.Restore.unpopulated_volumes:type_name -> blixard.v1.WaitingVolume
+	23, // 29: blixard.v1.Restore.misfits:type_name -> blixard.v1.Misfit
+	24, // 30: blixard.v1.Restore.trial:type_name -> blixard.v1.TrialReport
+	37, // 31: blixard.v1.TrialReport.start_time:type_name -> google.protobuf.Timestamp
+	39, // 32: blixard.v1.TrialReport.data_duration:type_name -> google.protobuf.Duration
+	25, // 33: blixard.v1.TrialReport.items:type_name -> blixard.v1.TrialItem
+	0,  // 34: blixard.v1.TrialItem.result:type_name -> blixard.v1.TrialResult
+	39, // 35: blixard.v1.TrialItem.duration:type_name -> google.protobuf.Duration
+	28, // 36: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
+	37, // 37: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
+	34, // 38: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
+	5,  // 39: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	6,  // 40: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	8,  // 41: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	9,  // 42: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	10, // 43: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	11, // 44: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	12, // 45: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	13, // 46: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	14, // 47: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	15, // 48: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	18, // 49: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	21, // 50: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
+	29, // 51: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
+	20, // 52: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	31, // 53: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	33, // 54: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
+	1,  // 55: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	7,  // 56: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	1,  // 57: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	1,  // 58: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	36, // 59: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	3,  // 60: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	3,  // 61: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	4,  // 62: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	4,  // 63: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	16, // 64: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	19, // 65: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	22, // 66: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
+	30, // 67: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
+	1,  // 68: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	32, // 69: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	35, // 70: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
+	55, // [55:71] is the sub-list for method output_type
+	39, // [39:55] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

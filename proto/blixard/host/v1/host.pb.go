@@ -637,6 +637,103 @@ func (x *InspectDomainsResponse) GetStatuses() map[string]*v11.DomainStatus {
 	return nil
 }
 
+type ReadConditionRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeUids    []string               `protobuf:"bytes,1,rep,name=volume_uids,json=volumeUids,proto3" json:"volume_uids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadConditionRequest) Reset() {
+	*x = ReadConditionRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadConditionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadConditionRequest) ProtoMessage() {}
+
+func (x *ReadConditionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadConditionRequest.ProtoReflect.Descriptor instead.
+func (*ReadConditionRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ReadConditionRequest) GetVolumeUids() []string {
+	if x != nil {
+		return x.VolumeUids
+	}
+	return nil
+}
+
+type ReadConditionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By the uid of the volume. One whose file can't be read is left out.
+	Volumes               map[string]*v11.VolumeContent `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	CertificateExpireTime *timestamppb.Timestamp        `protobuf:"bytes,2,opt,name=certificate_expire_time,json=certificateExpireTime,proto3" json:"certificate_expire_time,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
+}
+
+func (x *ReadConditionResponse) Reset() {
+	*x = ReadConditionResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadConditionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadConditionResponse) ProtoMessage() {}
+
+func (x *ReadConditionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadConditionResponse.ProtoReflect.Descriptor instead.
+func (*ReadConditionResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReadConditionResponse) GetVolumes() map[string]*v11.VolumeContent {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ReadConditionResponse) GetCertificateExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CertificateExpireTime
+	}
+	return nil
+}
+
 type ReadDiskRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VolumeUid     string                 `protobuf:"bytes,1,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
@@ -646,7 +743,7 @@ type ReadDiskRequest struct {
 
 func (x *ReadDiskRequest) Reset() {
 	*x = ReadDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +755,7 @@ func (x *ReadDiskRequest) String() string {
 func (*ReadDiskRequest) ProtoMessage() {}
 
 func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +768,7 @@ func (x *ReadDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReadDiskRequest) GetVolumeUid() string {
@@ -690,7 +787,7 @@ type ReadDiskResponse struct {
 
 func (x *ReadDiskResponse) Reset() {
 	*x = ReadDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -702,7 +799,7 @@ func (x *ReadDiskResponse) String() string {
 func (*ReadDiskResponse) ProtoMessage() {}
 
 func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -715,7 +812,7 @@ func (x *ReadDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDiskResponse.ProtoReflect.Descriptor instead.
 func (*ReadDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReadDiskResponse) GetData() *v1.VolumeData {
@@ -740,7 +837,7 @@ type WriteDiskRequest struct {
 
 func (x *WriteDiskRequest) Reset() {
 	*x = WriteDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -752,7 +849,7 @@ func (x *WriteDiskRequest) String() string {
 func (*WriteDiskRequest) ProtoMessage() {}
 
 func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -765,7 +862,7 @@ func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskRequest.ProtoReflect.Descriptor instead.
 func (*WriteDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WriteDiskRequest) GetPart() isWriteDiskRequest_Part {
@@ -833,7 +930,7 @@ type WriteDiskResponse struct {
 
 func (x *WriteDiskResponse) Reset() {
 	*x = WriteDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +942,7 @@ func (x *WriteDiskResponse) String() string {
 func (*WriteDiskResponse) ProtoMessage() {}
 
 func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +955,7 @@ func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskResponse.ProtoReflect.Descriptor instead.
 func (*WriteDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 type MeasureFilesRequest struct {
@@ -869,7 +966,7 @@ type MeasureFilesRequest struct {
 
 func (x *MeasureFilesRequest) Reset() {
 	*x = MeasureFilesRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +978,7 @@ func (x *MeasureFilesRequest) String() string {
 func (*MeasureFilesRequest) ProtoMessage() {}
 
 func (x *MeasureFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +991,7 @@ func (x *MeasureFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureFilesRequest.ProtoReflect.Descriptor instead.
 func (*MeasureFilesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 type MeasureFilesResponse struct {
@@ -910,7 +1007,7 @@ type MeasureFilesResponse struct {
 
 func (x *MeasureFilesResponse) Reset() {
 	*x = MeasureFilesResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +1019,7 @@ func (x *MeasureFilesResponse) String() string {
 func (*MeasureFilesResponse) ProtoMessage() {}
 
 func (x *MeasureFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +1032,7 @@ func (x *MeasureFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureFilesResponse.ProtoReflect.Descriptor instead.
 func (*MeasureFilesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MeasureFilesResponse) GetDiskBytes() uint64 {
@@ -982,7 +1079,7 @@ type MeasuredFile struct {
 
 func (x *MeasuredFile) Reset() {
 	*x = MeasuredFile{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -994,7 +1091,7 @@ func (x *MeasuredFile) String() string {
 func (*MeasuredFile) ProtoMessage() {}
 
 func (x *MeasuredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1007,7 +1104,7 @@ func (x *MeasuredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasuredFile.ProtoReflect.Descriptor instead.
 func (*MeasuredFile) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MeasuredFile) GetKind() v11.SpaceKind {
@@ -1046,7 +1143,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1155,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1168,7 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 type ListOrphanedDisksResponse struct {
@@ -1083,7 +1180,7 @@ type ListOrphanedDisksResponse struct {
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1192,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1205,7 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
@@ -1127,7 +1224,7 @@ type ReadOrphanedDiskRequest struct {
 
 func (x *ReadOrphanedDiskRequest) Reset() {
 	*x = ReadOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1139,7 +1236,7 @@ func (x *ReadOrphanedDiskRequest) String() string {
 func (*ReadOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *ReadOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1152,7 +1249,7 @@ func (x *ReadOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReadOrphanedDiskRequest) GetId() string {
@@ -1172,7 +1269,7 @@ type AdoptOrphanedDiskRequest struct {
 
 func (x *AdoptOrphanedDiskRequest) Reset() {
 	*x = AdoptOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1184,7 +1281,7 @@ func (x *AdoptOrphanedDiskRequest) String() string {
 func (*AdoptOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1197,7 +1294,7 @@ func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AdoptOrphanedDiskRequest) GetId() string {
@@ -1222,7 +1319,7 @@ type AdoptOrphanedDiskResponse struct {
 
 func (x *AdoptOrphanedDiskResponse) Reset() {
 	*x = AdoptOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1331,7 @@ func (x *AdoptOrphanedDiskResponse) String() string {
 func (*AdoptOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1344,7 @@ func (x *AdoptOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 type DeleteOrphanedDiskRequest struct {
@@ -1259,7 +1356,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1368,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1381,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -1302,7 +1399,7 @@ type DeleteOrphanedDiskResponse struct {
 
 func (x *DeleteOrphanedDiskResponse) Reset() {
 	*x = DeleteOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1411,7 @@ func (x *DeleteOrphanedDiskResponse) String() string {
 func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1424,7 @@ func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 type ReadMovingVolumeRequest struct {
@@ -1341,7 +1438,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1450,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1463,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -1399,7 +1496,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1508,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1521,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -1448,7 +1545,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1557,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1570,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -1525,7 +1622,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1634,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1647,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 type ListClosureRequest struct {
@@ -1562,7 +1659,7 @@ type ListClosureRequest struct {
 
 func (x *ListClosureRequest) Reset() {
 	*x = ListClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1574,7 +1671,7 @@ func (x *ListClosureRequest) String() string {
 func (*ListClosureRequest) ProtoMessage() {}
 
 func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1587,7 +1684,7 @@ func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureRequest.ProtoReflect.Descriptor instead.
 func (*ListClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListClosureRequest) GetStorePath() string {
@@ -1607,7 +1704,7 @@ type ListClosureResponse struct {
 
 func (x *ListClosureResponse) Reset() {
 	*x = ListClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1716,7 @@ func (x *ListClosureResponse) String() string {
 func (*ListClosureResponse) ProtoMessage() {}
 
 func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1729,7 @@ func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureResponse.ProtoReflect.Descriptor instead.
 func (*ListClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListClosureResponse) GetPaths() []string {
@@ -1653,7 +1750,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +1762,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1775,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -1704,7 +1801,7 @@ type FindMissingPathsRequest struct {
 
 func (x *FindMissingPathsRequest) Reset() {
 	*x = FindMissingPathsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1813,7 @@ func (x *FindMissingPathsRequest) String() string {
 func (*FindMissingPathsRequest) ProtoMessage() {}
 
 func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1826,7 @@ func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FindMissingPathsRequest) GetPaths() []string {
@@ -1748,7 +1845,7 @@ type FindMissingPathsResponse struct {
 
 func (x *FindMissingPathsResponse) Reset() {
 	*x = FindMissingPathsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1857,7 @@ func (x *FindMissingPathsResponse) String() string {
 func (*FindMissingPathsResponse) ProtoMessage() {}
 
 func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +1870,7 @@ func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FindMissingPathsResponse) GetMissingPaths() []string {
@@ -1797,7 +1894,7 @@ type WriteClosureRequest struct {
 
 func (x *WriteClosureRequest) Reset() {
 	*x = WriteClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +1906,7 @@ func (x *WriteClosureRequest) String() string {
 func (*WriteClosureRequest) ProtoMessage() {}
 
 func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +1919,7 @@ func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureRequest.ProtoReflect.Descriptor instead.
 func (*WriteClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WriteClosureRequest) GetPart() isWriteClosureRequest_Part {
@@ -1874,7 +1971,7 @@ type WriteClosureResponse struct {
 
 func (x *WriteClosureResponse) Reset() {
 	*x = WriteClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +1983,7 @@ func (x *WriteClosureResponse) String() string {
 func (*WriteClosureResponse) ProtoMessage() {}
 
 func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +1996,7 @@ func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureResponse.ProtoReflect.Descriptor instead.
 func (*WriteClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 type EvaluateFlakeRequest struct {
@@ -1911,7 +2008,7 @@ type EvaluateFlakeRequest struct {
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2020,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2033,7 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *EvaluateFlakeRequest) GetRequest() *v11.EvaluateFlakeRequest {
@@ -1955,7 +2052,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2064,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2077,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -1999,7 +2096,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2011,7 +2108,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2024,7 +2121,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -2044,7 +2141,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2153,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2166,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -2089,7 +2186,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2198,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2211,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -2140,7 +2237,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2249,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +2262,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -2185,7 +2282,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2294,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2307,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -2237,7 +2334,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2346,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2359,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -2281,7 +2378,7 @@ type ReadProfileRequest struct {
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2390,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2403,7 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
@@ -2328,7 +2425,7 @@ type ReadStatsHistoryRequest struct {
 
 func (x *ReadStatsHistoryRequest) Reset() {
 	*x = ReadStatsHistoryRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2340,7 +2437,7 @@ func (x *ReadStatsHistoryRequest) String() string {
 func (*ReadStatsHistoryRequest) ProtoMessage() {}
 
 func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2353,7 +2450,7 @@ func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReadStatsHistoryRequest) GetVmUid() string {
@@ -2379,7 +2476,7 @@ type ReadStatsHistoryResponse struct {
 
 func (x *ReadStatsHistoryResponse) Reset() {
 	*x = ReadStatsHistoryResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2488,7 @@ func (x *ReadStatsHistoryResponse) String() string {
 func (*ReadStatsHistoryResponse) ProtoMessage() {}
 
 func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2501,7 @@ func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
@@ -2426,7 +2523,7 @@ type ConfirmRevocationsRequest struct {
 
 func (x *ConfirmRevocationsRequest) Reset() {
 	*x = ConfirmRevocationsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2535,7 @@ func (x *ConfirmRevocationsRequest) String() string {
 func (*ConfirmRevocationsRequest) ProtoMessage() {}
 
 func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2548,7 @@ func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmRevocationsRequest) GetCaFingerprint() string {
@@ -2476,7 +2573,7 @@ type ConfirmRevocationsResponse struct {
 
 func (x *ConfirmRevocationsResponse) Reset() {
 	*x = ConfirmRevocationsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2585,7 @@ func (x *ConfirmRevocationsResponse) String() string {
 func (*ConfirmRevocationsResponse) ProtoMessage() {}
 
 func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2598,7 @@ func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
 }
 
 type InspectImportRequest struct {
@@ -2519,7 +2616,7 @@ type InspectImportRequest struct {
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2628,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2641,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *InspectImportRequest) GetPath() string {
@@ -2584,7 +2681,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2693,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2706,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *InspectImportResponse) GetState() *v11.InspectImportResponse {
@@ -2623,7 +2720,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x17blixard/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xce\x01\n" +
@@ -2669,7 +2766,16 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\bstatuses\x18\x01 \x03(\v25.blixard.host.v1.InspectDomainsResponse.StatusesEntryR\bstatuses\x1aU\n" +
 	"\rStatusesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
-	"\x05value\x18\x02 \x01(\v2\x18.blixard.v1.DomainStatusR\x05value:\x028\x01\"0\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.blixard.v1.DomainStatusR\x05value:\x028\x01\"7\n" +
+	"\x14ReadConditionRequest\x12\x1f\n" +
+	"\vvolume_uids\x18\x01 \x03(\tR\n" +
+	"volumeUids\"\x91\x02\n" +
+	"\x15ReadConditionResponse\x12M\n" +
+	"\avolumes\x18\x01 \x03(\v23.blixard.host.v1.ReadConditionResponse.VolumesEntryR\avolumes\x12R\n" +
+	"\x17certificate_expire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x1aU\n" +
+	"\fVolumesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.VolumeContentR\x05value:\x028\x01\"0\n" +
 	"\x0fReadDiskRequest\x12\x1d\n" +
 	"\n" +
 	"volume_uid\x18\x01 \x01(\tR\tvolumeUid\"B\n" +
@@ -2777,12 +2883,13 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\ttake_over\x18\x03 \x01(\tR\btakeOver\x12#\n" +
 	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\"P\n" +
 	"\x15InspectImportResponse\x127\n" +
-	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xfd\x13\n" +
+	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xe2\x14\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
 	"\tListTails\x12!.blixard.host.v1.ListTailsRequest\x1a\".blixard.host.v1.ListTailsResponse\"\x03\x90\x02\x01\x12a\n" +
-	"\x0eInspectDomains\x12&.blixard.host.v1.InspectDomainsRequest\x1a'.blixard.host.v1.InspectDomainsResponse\x12Q\n" +
+	"\x0eInspectDomains\x12&.blixard.host.v1.InspectDomainsRequest\x1a'.blixard.host.v1.InspectDomainsResponse\x12c\n" +
+	"\rReadCondition\x12%.blixard.host.v1.ReadConditionRequest\x1a&.blixard.host.v1.ReadConditionResponse\"\x03\x90\x02\x01\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
 	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
 	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12o\n" +
@@ -2820,7 +2927,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -2832,141 +2939,150 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Tail)(nil),                       // 7: blixard.host.v1.Tail
 	(*InspectDomainsRequest)(nil),      // 8: blixard.host.v1.InspectDomainsRequest
 	(*InspectDomainsResponse)(nil),     // 9: blixard.host.v1.InspectDomainsResponse
-	(*ReadDiskRequest)(nil),            // 10: blixard.host.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),           // 11: blixard.host.v1.ReadDiskResponse
-	(*WriteDiskRequest)(nil),           // 12: blixard.host.v1.WriteDiskRequest
-	(*WriteDiskResponse)(nil),          // 13: blixard.host.v1.WriteDiskResponse
-	(*MeasureFilesRequest)(nil),        // 14: blixard.host.v1.MeasureFilesRequest
-	(*MeasureFilesResponse)(nil),       // 15: blixard.host.v1.MeasureFilesResponse
-	(*MeasuredFile)(nil),               // 16: blixard.host.v1.MeasuredFile
-	(*ListOrphanedDisksRequest)(nil),   // 17: blixard.host.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil),  // 18: blixard.host.v1.ListOrphanedDisksResponse
-	(*ReadOrphanedDiskRequest)(nil),    // 19: blixard.host.v1.ReadOrphanedDiskRequest
-	(*AdoptOrphanedDiskRequest)(nil),   // 20: blixard.host.v1.AdoptOrphanedDiskRequest
-	(*AdoptOrphanedDiskResponse)(nil),  // 21: blixard.host.v1.AdoptOrphanedDiskResponse
-	(*DeleteOrphanedDiskRequest)(nil),  // 22: blixard.host.v1.DeleteOrphanedDiskRequest
-	(*DeleteOrphanedDiskResponse)(nil), // 23: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ReadMovingVolumeRequest)(nil),    // 24: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 25: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 26: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 27: blixard.host.v1.WriteArtifactResponse
-	(*ListClosureRequest)(nil),         // 28: blixard.host.v1.ListClosureRequest
-	(*ListClosureResponse)(nil),        // 29: blixard.host.v1.ListClosureResponse
-	(*ReadClosureRequest)(nil),         // 30: blixard.host.v1.ReadClosureRequest
-	(*FindMissingPathsRequest)(nil),    // 31: blixard.host.v1.FindMissingPathsRequest
-	(*FindMissingPathsResponse)(nil),   // 32: blixard.host.v1.FindMissingPathsResponse
-	(*WriteClosureRequest)(nil),        // 33: blixard.host.v1.WriteClosureRequest
-	(*WriteClosureResponse)(nil),       // 34: blixard.host.v1.WriteClosureResponse
-	(*EvaluateFlakeRequest)(nil),       // 35: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 36: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 37: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 38: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 39: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 40: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 41: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 42: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 43: blixard.host.v1.ReadProfileRequest
-	(*ReadStatsHistoryRequest)(nil),    // 44: blixard.host.v1.ReadStatsHistoryRequest
-	(*ReadStatsHistoryResponse)(nil),   // 45: blixard.host.v1.ReadStatsHistoryResponse
-	(*ConfirmRevocationsRequest)(nil),  // 46: blixard.host.v1.ConfirmRevocationsRequest
-	(*ConfirmRevocationsResponse)(nil), // 47: blixard.host.v1.ConfirmRevocationsResponse
-	(*InspectImportRequest)(nil),       // 48: blixard.host.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),      // 49: blixard.host.v1.InspectImportResponse
-	nil,                                // 50: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	(*v1.Incarnation)(nil),             // 51: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 52: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 53: blixard.log.v1.VolumeData
-	(v11.SpaceKind)(0),                 // 54: blixard.v1.SpaceKind
-	(*v1.OrphanedDisk)(nil),            // 55: blixard.log.v1.OrphanedDisk
-	(*v11.ImageRef)(nil),               // 56: blixard.v1.ImageRef
-	(*v11.EvaluateFlakeRequest)(nil),   // 57: blixard.v1.EvaluateFlakeRequest
-	(*v11.EvaluateFlakeResponse)(nil),  // 58: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 59: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 60: blixard.v1.StatsHistory
-	(*v11.InspectImportResponse)(nil),  // 61: blixard.v1.InspectImportResponse
-	(*v11.DomainStatus)(nil),           // 62: blixard.v1.DomainStatus
-	(*CaptureDisksRequest)(nil),        // 63: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 64: blixard.host.v1.CaptureDisksResponse
+	(*ReadConditionRequest)(nil),       // 10: blixard.host.v1.ReadConditionRequest
+	(*ReadConditionResponse)(nil),      // 11: blixard.host.v1.ReadConditionResponse
+	(*ReadDiskRequest)(nil),            // 12: blixard.host.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),           // 13: blixard.host.v1.ReadDiskResponse
+	(*WriteDiskRequest)(nil),           // 14: blixard.host.v1.WriteDiskRequest
+	(*WriteDiskResponse)(nil),          // 15: blixard.host.v1.WriteDiskResponse
+	(*MeasureFilesRequest)(nil),        // 16: blixard.host.v1.MeasureFilesRequest
+	(*MeasureFilesResponse)(nil),       // 17: blixard.host.v1.MeasureFilesResponse
+	(*MeasuredFile)(nil),               // 18: blixard.host.v1.MeasuredFile
+	(*ListOrphanedDisksRequest)(nil),   // 19: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 20: blixard.host.v1.ListOrphanedDisksResponse
+	(*ReadOrphanedDiskRequest)(nil),    // 21: blixard.host.v1.ReadOrphanedDiskRequest
+	(*AdoptOrphanedDiskRequest)(nil),   // 22: blixard.host.v1.AdoptOrphanedDiskRequest
+	(*AdoptOrphanedDiskResponse)(nil),  // 23: blixard.host.v1.AdoptOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 24: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 25: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ReadMovingVolumeRequest)(nil),    // 26: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 27: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 28: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 29: blixard.host.v1.WriteArtifactResponse
+	(*ListClosureRequest)(nil),         // 30: blixard.host.v1.ListClosureRequest
+	(*ListClosureResponse)(nil),        // 31: blixard.host.v1.ListClosureResponse
+	(*ReadClosureRequest)(nil),         // 32: blixard.host.v1.ReadClosureRequest
+	(*FindMissingPathsRequest)(nil),    // 33: blixard.host.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil),   // 34: blixard.host.v1.FindMissingPathsResponse
+	(*WriteClosureRequest)(nil),        // 35: blixard.host.v1.WriteClosureRequest
+	(*WriteClosureResponse)(nil),       // 36: blixard.host.v1.WriteClosureResponse
+	(*EvaluateFlakeRequest)(nil),       // 37: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 38: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 39: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 40: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 41: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 42: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 43: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 44: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 45: blixard.host.v1.ReadProfileRequest
+	(*ReadStatsHistoryRequest)(nil),    // 46: blixard.host.v1.ReadStatsHistoryRequest
+	(*ReadStatsHistoryResponse)(nil),   // 47: blixard.host.v1.ReadStatsHistoryResponse
+	(*ConfirmRevocationsRequest)(nil),  // 48: blixard.host.v1.ConfirmRevocationsRequest
+	(*ConfirmRevocationsResponse)(nil), // 49: blixard.host.v1.ConfirmRevocationsResponse
+	(*InspectImportRequest)(nil),       // 50: blixard.host.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),      // 51: blixard.host.v1.InspectImportResponse
+	nil,                                // 52: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	nil,                                // 53: blixard.host.v1.ReadConditionResponse.VolumesEntry
+	(*v1.Incarnation)(nil),             // 54: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 55: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 56: blixard.log.v1.VolumeData
+	(v11.SpaceKind)(0),                 // 57: blixard.v1.SpaceKind
+	(*v1.OrphanedDisk)(nil),            // 58: blixard.log.v1.OrphanedDisk
+	(*v11.ImageRef)(nil),               // 59: blixard.v1.ImageRef
+	(*v11.EvaluateFlakeRequest)(nil),   // 60: blixard.v1.EvaluateFlakeRequest
+	(*v11.EvaluateFlakeResponse)(nil),  // 61: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 62: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 63: blixard.v1.StatsHistory
+	(*v11.InspectImportResponse)(nil),  // 64: blixard.v1.InspectImportResponse
+	(*v11.DomainStatus)(nil),           // 65: blixard.v1.DomainStatus
+	(*v11.VolumeContent)(nil),          // 66: blixard.v1.VolumeContent
+	(*CaptureDisksRequest)(nil),        // 67: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 68: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	51, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	54, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	51, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	52, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	50, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	53, // 6: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	53, // 7: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	16, // 8: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
-	54, // 9: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
-	55, // 10: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	56, // 11: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	57, // 12: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
-	58, // 13: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	59, // 14: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	52, // 15: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	60, // 16: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	61, // 17: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
-	62, // 18: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
-	1,  // 19: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	2,  // 20: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
-	5,  // 21: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
-	8,  // 22: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
-	10, // 23: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	63, // 24: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	12, // 25: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	17, // 26: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	19, // 27: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
-	20, // 28: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
-	22, // 29: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	14, // 30: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
-	48, // 31: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
-	24, // 32: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	25, // 33: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	26, // 34: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	28, // 35: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
-	30, // 36: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	31, // 37: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
-	33, // 38: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
-	35, // 39: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	37, // 40: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	39, // 41: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	41, // 42: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	46, // 43: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
-	43, // 44: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	44, // 45: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 46: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 47: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 48: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 49: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 50: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	64, // 51: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	13, // 52: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	18, // 53: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	11, // 54: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	21, // 55: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	23, // 56: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	15, // 57: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
-	49, // 58: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
-	0,  // 59: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 60: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	27, // 61: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	29, // 62: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
-	0,  // 63: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	32, // 64: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
-	34, // 65: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
-	36, // 66: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	38, // 67: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	40, // 68: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	42, // 69: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	47, // 70: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
-	0,  // 71: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	45, // 72: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	46, // [46:73] is the sub-list for method output_type
-	19, // [19:46] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	54, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	55, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	52, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	53, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
+	55, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	56, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	56, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	18, // 10: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
+	57, // 11: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
+	58, // 12: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	59, // 13: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	60, // 14: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
+	61, // 15: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	62, // 16: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	55, // 17: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	63, // 18: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	64, // 19: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
+	65, // 20: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	66, // 21: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
+	1,  // 22: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 23: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
+	5,  // 24: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
+	8,  // 25: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
+	10, // 26: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
+	12, // 27: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	67, // 28: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	14, // 29: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	19, // 30: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	21, // 31: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
+	22, // 32: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
+	24, // 33: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	16, // 34: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
+	50, // 35: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
+	26, // 36: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	27, // 37: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	28, // 38: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	30, // 39: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
+	32, // 40: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	33, // 41: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
+	35, // 42: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
+	37, // 43: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	39, // 44: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	41, // 45: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	43, // 46: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	48, // 47: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	45, // 48: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	46, // 49: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 50: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 51: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 52: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 53: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 54: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
+	13, // 55: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	68, // 56: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	15, // 57: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	20, // 58: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	13, // 59: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	23, // 60: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	25, // 61: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	17, // 62: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
+	51, // 63: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
+	0,  // 64: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 65: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	29, // 66: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	31, // 67: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
+	0,  // 68: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	34, // 69: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
+	36, // 70: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
+	38, // 71: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	40, // 72: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	42, // 73: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	44, // 74: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	49, // 75: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 76: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	47, // 77: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	50, // [50:78] is the sub-list for method output_type
+	22, // [22:50] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -2975,16 +3091,16 @@ func file_blixard_host_v1_host_proto_init() {
 		return
 	}
 	file_blixard_host_v1_capture_proto_init()
-	file_blixard_host_v1_host_proto_msgTypes[12].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[14].OneofWrappers = []any{
 		(*WriteDiskRequest_VolumeUid)(nil),
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[26].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[28].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[33].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[35].OneofWrappers = []any{
 		(*WriteClosureRequest_StorePath)(nil),
 		(*WriteClosureRequest_Data)(nil),
 	}
@@ -2994,7 +3110,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   51,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -200,7 +200,9 @@ type BackupConfig struct {
 	// The newest request for all subjects that existed then.
 	Request *BackupRequest `protobuf:"bytes,7,opt,name=request,proto3" json:"request,omitempty"`
 	// The other clusters and generations that an admin has confirmed to write no more, each once.
-	EndedWriters  []*BackupWriter `protobuf:"bytes,910,rep,name=ended_writers,json=endedWriters,proto3" json:"ended_writers,omitempty"`
+	EndedWriters []*BackupWriter `protobuf:"bytes,910,rep,name=ended_writers,json=endedWriters,proto3" json:"ended_writers,omitempty"`
+	// Unset: this repository was not measured yet.
+	Size          *RepositorySize `protobuf:"bytes,20,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -291,6 +293,68 @@ func (x *BackupConfig) GetEndedWriters() []*BackupWriter {
 	return nil
 }
 
+func (x *BackupConfig) GetSize() *RepositorySize {
+	if x != nil {
+		return x.Size
+	}
+	return nil
+}
+
+// RepositorySize is a measurement of the repository.
+type RepositorySize struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The data of all snapshots, after deduplication and compression.
+	Bytes uint64 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// By the clock of the server.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepositorySize) Reset() {
+	*x = RepositorySize{}
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepositorySize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepositorySize) ProtoMessage() {}
+
+func (x *RepositorySize) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepositorySize.ProtoReflect.Descriptor instead.
+func (*RepositorySize) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RepositorySize) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *RepositorySize) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 // BackupRequest asks for a backup outside of the schedule.
 type BackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -305,7 +369,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -317,7 +381,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -330,7 +394,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BackupRequest) GetRevision() uint64 {
@@ -383,7 +447,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -395,7 +459,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -408,7 +472,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackupStatus) GetUid() string {
@@ -494,7 +558,7 @@ type ExpectedBackup struct {
 
 func (x *ExpectedBackup) Reset() {
 	*x = ExpectedBackup{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +570,7 @@ func (x *ExpectedBackup) String() string {
 func (*ExpectedBackup) ProtoMessage() {}
 
 func (x *ExpectedBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +583,7 @@ func (x *ExpectedBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpectedBackup.ProtoReflect.Descriptor instead.
 func (*ExpectedBackup) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ExpectedBackup) GetSummary() *BackupSummary {
@@ -544,14 +608,19 @@ type InventoryChange struct {
 	// The ids of the backups that have vanished.
 	Missing []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	// The ids of the backups that the retention no longer keeps.
-	Expired       []string `protobuf:"bytes,3,rep,name=expired,proto3" json:"expired,omitempty"`
+	Expired []string `protobuf:"bytes,3,rep,name=expired,proto3" json:"expired,omitempty"`
+	// The ids of the backups that the server is about to delete on request, and the principal of that request.
+	Deleted   []string `protobuf:"bytes,20,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	DeletedBy string   `protobuf:"bytes,21,opt,name=deleted_by,json=deletedBy,proto3" json:"deleted_by,omitempty"`
+	// Unset: BackupConfig.size stays.
+	Size          *RepositorySize `protobuf:"bytes,22,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InventoryChange) Reset() {
 	*x = InventoryChange{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +632,7 @@ func (x *InventoryChange) String() string {
 func (*InventoryChange) ProtoMessage() {}
 
 func (x *InventoryChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +645,7 @@ func (x *InventoryChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryChange.ProtoReflect.Descriptor instead.
 func (*InventoryChange) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *InventoryChange) GetFound() []*BackupSummary {
@@ -596,6 +665,27 @@ func (x *InventoryChange) GetMissing() []string {
 func (x *InventoryChange) GetExpired() []string {
 	if x != nil {
 		return x.Expired
+	}
+	return nil
+}
+
+func (x *InventoryChange) GetDeleted() []string {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
+func (x *InventoryChange) GetDeletedBy() string {
+	if x != nil {
+		return x.DeletedBy
+	}
+	return ""
+}
+
+func (x *InventoryChange) GetSize() *RepositorySize {
+	if x != nil {
+		return x.Size
 	}
 	return nil
 }
@@ -635,7 +725,7 @@ type BackupResult struct {
 
 func (x *BackupResult) Reset() {
 	*x = BackupResult{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +737,7 @@ func (x *BackupResult) String() string {
 func (*BackupResult) ProtoMessage() {}
 
 func (x *BackupResult) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +750,7 @@ func (x *BackupResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResult.ProtoReflect.Descriptor instead.
 func (*BackupResult) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BackupResult) GetRevision() uint64 {
@@ -781,7 +871,7 @@ type BackupWriter struct {
 
 func (x *BackupWriter) Reset() {
 	*x = BackupWriter{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +883,7 @@ func (x *BackupWriter) String() string {
 func (*BackupWriter) ProtoMessage() {}
 
 func (x *BackupWriter) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +896,7 @@ func (x *BackupWriter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupWriter.ProtoReflect.Descriptor instead.
 func (*BackupWriter) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BackupWriter) GetClusterId() string {
@@ -842,7 +932,7 @@ type ResumePruningOp struct {
 
 func (x *ResumePruningOp) Reset() {
 	*x = ResumePruningOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +944,7 @@ func (x *ResumePruningOp) String() string {
 func (*ResumePruningOp) ProtoMessage() {}
 
 func (x *ResumePruningOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +957,7 @@ func (x *ResumePruningOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePruningOp.ProtoReflect.Descriptor instead.
 func (*ResumePruningOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResumePruningOp) GetClusterId() string {
@@ -905,7 +995,7 @@ type BackupActivity struct {
 
 func (x *BackupActivity) Reset() {
 	*x = BackupActivity{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +1007,7 @@ func (x *BackupActivity) String() string {
 func (*BackupActivity) ProtoMessage() {}
 
 func (x *BackupActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1020,7 @@ func (x *BackupActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupActivity.ProtoReflect.Descriptor instead.
 func (*BackupActivity) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupActivity) GetSession() uint64 {
@@ -974,7 +1064,7 @@ type EnableBackupsOp struct {
 
 func (x *EnableBackupsOp) Reset() {
 	*x = EnableBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -986,7 +1076,7 @@ func (x *EnableBackupsOp) String() string {
 func (*EnableBackupsOp) ProtoMessage() {}
 
 func (x *EnableBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -999,7 +1089,7 @@ func (x *EnableBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableBackupsOp.ProtoReflect.Descriptor instead.
 func (*EnableBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EnableBackupsOp) GetSettings() *BackupSettings {
@@ -1025,7 +1115,7 @@ type DisableBackupsOp struct {
 
 func (x *DisableBackupsOp) Reset() {
 	*x = DisableBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1127,7 @@ func (x *DisableBackupsOp) String() string {
 func (*DisableBackupsOp) ProtoMessage() {}
 
 func (x *DisableBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1140,7 @@ func (x *DisableBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableBackupsOp.ProtoReflect.Descriptor instead.
 func (*DisableBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 // RequestBackupsOp makes backups due now. Without any name, it stands for all subjects and the pruning.
@@ -1067,7 +1157,7 @@ type RequestBackupsOp struct {
 
 func (x *RequestBackupsOp) Reset() {
 	*x = RequestBackupsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1079,7 +1169,7 @@ func (x *RequestBackupsOp) String() string {
 func (*RequestBackupsOp) ProtoMessage() {}
 
 func (x *RequestBackupsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1092,7 +1182,7 @@ func (x *RequestBackupsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestBackupsOp.ProtoReflect.Descriptor instead.
 func (*RequestBackupsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RequestBackupsOp) GetVms() []string {
@@ -1134,7 +1224,7 @@ type RecordBackupOp struct {
 
 func (x *RecordBackupOp) Reset() {
 	*x = RecordBackupOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1236,7 @@ func (x *RecordBackupOp) String() string {
 func (*RecordBackupOp) ProtoMessage() {}
 
 func (x *RecordBackupOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1249,7 @@ func (x *RecordBackupOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupOp.ProtoReflect.Descriptor instead.
 func (*RecordBackupOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RecordBackupOp) GetUid() string {
@@ -1208,7 +1298,7 @@ type AcceptBackupLossOp struct {
 
 func (x *AcceptBackupLossOp) Reset() {
 	*x = AcceptBackupLossOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1310,7 @@ func (x *AcceptBackupLossOp) String() string {
 func (*AcceptBackupLossOp) ProtoMessage() {}
 
 func (x *AcceptBackupLossOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1323,7 @@ func (x *AcceptBackupLossOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptBackupLossOp.ProtoReflect.Descriptor instead.
 func (*AcceptBackupLossOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AcceptBackupLossOp) GetSeenRevision() uint64 {
@@ -1254,7 +1344,7 @@ type SetVolumeBackupOp struct {
 
 func (x *SetVolumeBackupOp) Reset() {
 	*x = SetVolumeBackupOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1356,7 @@ func (x *SetVolumeBackupOp) String() string {
 func (*SetVolumeBackupOp) ProtoMessage() {}
 
 func (x *SetVolumeBackupOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1369,7 @@ func (x *SetVolumeBackupOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeBackupOp.ProtoReflect.Descriptor instead.
 func (*SetVolumeBackupOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetVolumeBackupOp) GetName() string {
@@ -1311,7 +1401,7 @@ type AlertWebhook struct {
 
 func (x *AlertWebhook) Reset() {
 	*x = AlertWebhook{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1413,7 @@ func (x *AlertWebhook) String() string {
 func (*AlertWebhook) ProtoMessage() {}
 
 func (x *AlertWebhook) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1426,7 @@ func (x *AlertWebhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertWebhook.ProtoReflect.Descriptor instead.
 func (*AlertWebhook) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AlertWebhook) GetEncryptedUrl() []byte {
@@ -1371,7 +1461,7 @@ type SetWebhookOp struct {
 
 func (x *SetWebhookOp) Reset() {
 	*x = SetWebhookOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1383,7 +1473,7 @@ func (x *SetWebhookOp) String() string {
 func (*SetWebhookOp) ProtoMessage() {}
 
 func (x *SetWebhookOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1396,7 +1486,7 @@ func (x *SetWebhookOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWebhookOp.ProtoReflect.Descriptor instead.
 func (*SetWebhookOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetWebhookOp) GetEncryptedUrl() []byte {
@@ -1419,7 +1509,7 @@ type SetDeliveredAlertsOp struct {
 
 func (x *SetDeliveredAlertsOp) Reset() {
 	*x = SetDeliveredAlertsOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1521,7 @@ func (x *SetDeliveredAlertsOp) String() string {
 func (*SetDeliveredAlertsOp) ProtoMessage() {}
 
 func (x *SetDeliveredAlertsOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1534,7 @@ func (x *SetDeliveredAlertsOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDeliveredAlertsOp.ProtoReflect.Descriptor instead.
 func (*SetDeliveredAlertsOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetDeliveredAlertsOp) GetKeys() []string {
@@ -1473,7 +1563,7 @@ type ResealSettingOp struct {
 
 func (x *ResealSettingOp) Reset() {
 	*x = ResealSettingOp{}
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1575,7 @@ func (x *ResealSettingOp) String() string {
 func (*ResealSettingOp) ProtoMessage() {}
 
 func (x *ResealSettingOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_backup_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1588,7 @@ func (x *ResealSettingOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealSettingOp.ProtoReflect.Descriptor instead.
 func (*ResealSettingOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResealSettingOp) GetEncrypted() []byte {
@@ -1531,7 +1621,7 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\x05hours\x18\x01 \x01(\rR\x05hours\x12\x14\n" +
 	"\x05daily\x18\x02 \x01(\rR\x05daily\x12\x16\n" +
 	"\x06weekly\x18\x03 \x01(\rR\x06weekly\x12\x18\n" +
-	"\amonthly\x18\x04 \x01(\rR\amonthly\"\xa5\x03\n" +
+	"\amonthly\x18\x04 \x01(\rR\amonthly\"\xd9\x03\n" +
 	"\fBackupConfig\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.blixard.log.v1.BackupSettingsR\bsettings\x123\n" +
 	"\x15encrypted_credentials\x18\x02 \x01(\fR\x14encryptedCredentials\x12\x1a\n" +
@@ -1542,7 +1632,11 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\vchange_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"changeTime\x127\n" +
 	"\arequest\x18\a \x01(\v2\x1d.blixard.log.v1.BackupRequestR\arequest\x12B\n" +
-	"\rended_writers\x18\x8e\a \x03(\v2\x1c.blixard.log.v1.BackupWriterR\fendedWriters\"v\n" +
+	"\rended_writers\x18\x8e\a \x03(\v2\x1c.blixard.log.v1.BackupWriterR\fendedWriters\x122\n" +
+	"\x04size\x18\x14 \x01(\v2\x1e.blixard.log.v1.RepositorySizeR\x04size\"V\n" +
+	"\x0eRepositorySize\x12\x14\n" +
+	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"v\n" +
 	"\rBackupRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x19\n" +
@@ -1562,11 +1656,15 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	" \x01(\bR\x0esavedIsMissing\"t\n" +
 	"\x0eExpectedBackup\x127\n" +
 	"\asummary\x18\x01 \x01(\v2\x1d.blixard.log.v1.BackupSummaryR\asummary\x12)\n" +
-	"\x10missing_revision\x18\x02 \x01(\x04R\x0fmissingRevision\"z\n" +
+	"\x10missing_revision\x18\x02 \x01(\x04R\x0fmissingRevision\"\xe7\x01\n" +
 	"\x0fInventoryChange\x123\n" +
 	"\x05found\x18\x01 \x03(\v2\x1d.blixard.log.v1.BackupSummaryR\x05found\x12\x18\n" +
 	"\amissing\x18\x02 \x03(\tR\amissing\x12\x18\n" +
-	"\aexpired\x18\x03 \x03(\tR\aexpired\"\xa3\x04\n" +
+	"\aexpired\x18\x03 \x03(\tR\aexpired\x12\x18\n" +
+	"\adeleted\x18\x14 \x03(\tR\adeleted\x12\x1d\n" +
+	"\n" +
+	"deleted_by\x18\x15 \x01(\tR\tdeletedBy\x122\n" +
+	"\x04size\x18\x16 \x01(\v2\x1e.blixard.log.v1.RepositorySizeR\x04size\"\xa3\x04\n" +
 	"\fBackupResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x129\n" +
 	"\n" +
@@ -1651,60 +1749,64 @@ func file_blixard_log_v1_backup_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_backup_proto_rawDescData
 }
 
-var file_blixard_log_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_blixard_log_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_blixard_log_v1_backup_proto_goTypes = []any{
 	(*BackupSettings)(nil),        // 0: blixard.log.v1.BackupSettings
 	(*BackupRetention)(nil),       // 1: blixard.log.v1.BackupRetention
 	(*BackupConfig)(nil),          // 2: blixard.log.v1.BackupConfig
-	(*BackupRequest)(nil),         // 3: blixard.log.v1.BackupRequest
-	(*BackupStatus)(nil),          // 4: blixard.log.v1.BackupStatus
-	(*ExpectedBackup)(nil),        // 5: blixard.log.v1.ExpectedBackup
-	(*InventoryChange)(nil),       // 6: blixard.log.v1.InventoryChange
-	(*BackupResult)(nil),          // 7: blixard.log.v1.BackupResult
-	(*BackupWriter)(nil),          // 8: blixard.log.v1.BackupWriter
-	(*ResumePruningOp)(nil),       // 9: blixard.log.v1.ResumePruningOp
-	(*BackupActivity)(nil),        // 10: blixard.log.v1.BackupActivity
-	(*EnableBackupsOp)(nil),       // 11: blixard.log.v1.EnableBackupsOp
-	(*DisableBackupsOp)(nil),      // 12: blixard.log.v1.DisableBackupsOp
-	(*RequestBackupsOp)(nil),      // 13: blixard.log.v1.RequestBackupsOp
-	(*RecordBackupOp)(nil),        // 14: blixard.log.v1.RecordBackupOp
-	(*AcceptBackupLossOp)(nil),    // 15: blixard.log.v1.AcceptBackupLossOp
-	(*SetVolumeBackupOp)(nil),     // 16: blixard.log.v1.SetVolumeBackupOp
-	(*AlertWebhook)(nil),          // 17: blixard.log.v1.AlertWebhook
-	(*SetWebhookOp)(nil),          // 18: blixard.log.v1.SetWebhookOp
-	(*SetDeliveredAlertsOp)(nil),  // 19: blixard.log.v1.SetDeliveredAlertsOp
-	(*ResealSettingOp)(nil),       // 20: blixard.log.v1.ResealSettingOp
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
-	(*BackupSummary)(nil),         // 22: blixard.log.v1.BackupSummary
+	(*RepositorySize)(nil),        // 3: blixard.log.v1.RepositorySize
+	(*BackupRequest)(nil),         // 4: blixard.log.v1.BackupRequest
+	(*BackupStatus)(nil),          // 5: blixard.log.v1.BackupStatus
+	(*ExpectedBackup)(nil),        // 6: blixard.log.v1.ExpectedBackup
+	(*InventoryChange)(nil),       // 7: blixard.log.v1.InventoryChange
+	(*BackupResult)(nil),          // 8: blixard.log.v1.BackupResult
+	(*BackupWriter)(nil),          // 9: blixard.log.v1.BackupWriter
+	(*ResumePruningOp)(nil),       // 10: blixard.log.v1.ResumePruningOp
+	(*BackupActivity)(nil),        // 11: blixard.log.v1.BackupActivity
+	(*EnableBackupsOp)(nil),       // 12: blixard.log.v1.EnableBackupsOp
+	(*DisableBackupsOp)(nil),      // 13: blixard.log.v1.DisableBackupsOp
+	(*RequestBackupsOp)(nil),      // 14: blixard.log.v1.RequestBackupsOp
+	(*RecordBackupOp)(nil),        // 15: blixard.log.v1.RecordBackupOp
+	(*AcceptBackupLossOp)(nil),    // 16: blixard.log.v1.AcceptBackupLossOp
+	(*SetVolumeBackupOp)(nil),     // 17: blixard.log.v1.SetVolumeBackupOp
+	(*AlertWebhook)(nil),          // 18: blixard.log.v1.AlertWebhook
+	(*SetWebhookOp)(nil),          // 19: blixard.log.v1.SetWebhookOp
+	(*SetDeliveredAlertsOp)(nil),  // 20: blixard.log.v1.SetDeliveredAlertsOp
+	(*ResealSettingOp)(nil),       // 21: blixard.log.v1.ResealSettingOp
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
+	(*BackupSummary)(nil),         // 23: blixard.log.v1.BackupSummary
 }
 var file_blixard_log_v1_backup_proto_depIdxs = []int32{
 	1,  // 0: blixard.log.v1.BackupSettings.retention:type_name -> blixard.log.v1.BackupRetention
 	0,  // 1: blixard.log.v1.BackupConfig.settings:type_name -> blixard.log.v1.BackupSettings
-	21, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
-	3,  // 3: blixard.log.v1.BackupConfig.request:type_name -> blixard.log.v1.BackupRequest
-	8,  // 4: blixard.log.v1.BackupConfig.ended_writers:type_name -> blixard.log.v1.BackupWriter
-	21, // 5: blixard.log.v1.BackupRequest.time:type_name -> google.protobuf.Timestamp
-	7,  // 6: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
-	7,  // 7: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
-	21, // 8: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
-	3,  // 9: blixard.log.v1.BackupStatus.request:type_name -> blixard.log.v1.BackupRequest
-	21, // 10: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
-	10, // 11: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
-	22, // 12: blixard.log.v1.ExpectedBackup.summary:type_name -> blixard.log.v1.BackupSummary
-	22, // 13: blixard.log.v1.InventoryChange.found:type_name -> blixard.log.v1.BackupSummary
-	21, // 14: blixard.log.v1.BackupResult.start_time:type_name -> google.protobuf.Timestamp
-	21, // 15: blixard.log.v1.BackupResult.end_time:type_name -> google.protobuf.Timestamp
-	8,  // 16: blixard.log.v1.BackupResult.other_writer:type_name -> blixard.log.v1.BackupWriter
-	21, // 17: blixard.log.v1.BackupActivity.start_time:type_name -> google.protobuf.Timestamp
-	0,  // 18: blixard.log.v1.EnableBackupsOp.settings:type_name -> blixard.log.v1.BackupSettings
-	7,  // 19: blixard.log.v1.RecordBackupOp.result:type_name -> blixard.log.v1.BackupResult
-	10, // 20: blixard.log.v1.RecordBackupOp.activity:type_name -> blixard.log.v1.BackupActivity
-	6,  // 21: blixard.log.v1.RecordBackupOp.inventory:type_name -> blixard.log.v1.InventoryChange
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	22, // 2: blixard.log.v1.BackupConfig.change_time:type_name -> google.protobuf.Timestamp
+	4,  // 3: blixard.log.v1.BackupConfig.request:type_name -> blixard.log.v1.BackupRequest
+	9,  // 4: blixard.log.v1.BackupConfig.ended_writers:type_name -> blixard.log.v1.BackupWriter
+	3,  // 5: blixard.log.v1.BackupConfig.size:type_name -> blixard.log.v1.RepositorySize
+	22, // 6: blixard.log.v1.RepositorySize.time:type_name -> google.protobuf.Timestamp
+	22, // 7: blixard.log.v1.BackupRequest.time:type_name -> google.protobuf.Timestamp
+	8,  // 8: blixard.log.v1.BackupStatus.saved:type_name -> blixard.log.v1.BackupResult
+	8,  // 9: blixard.log.v1.BackupStatus.failed:type_name -> blixard.log.v1.BackupResult
+	22, // 10: blixard.log.v1.BackupStatus.read_all_time:type_name -> google.protobuf.Timestamp
+	4,  // 11: blixard.log.v1.BackupStatus.request:type_name -> blixard.log.v1.BackupRequest
+	22, // 12: blixard.log.v1.BackupStatus.change_time:type_name -> google.protobuf.Timestamp
+	11, // 13: blixard.log.v1.BackupStatus.activity:type_name -> blixard.log.v1.BackupActivity
+	23, // 14: blixard.log.v1.ExpectedBackup.summary:type_name -> blixard.log.v1.BackupSummary
+	23, // 15: blixard.log.v1.InventoryChange.found:type_name -> blixard.log.v1.BackupSummary
+	3,  // 16: blixard.log.v1.InventoryChange.size:type_name -> blixard.log.v1.RepositorySize
+	22, // 17: blixard.log.v1.BackupResult.start_time:type_name -> google.protobuf.Timestamp
+	22, // 18: blixard.log.v1.BackupResult.end_time:type_name -> google.protobuf.Timestamp
+	9,  // 19: blixard.log.v1.BackupResult.other_writer:type_name -> blixard.log.v1.BackupWriter
+	22, // 20: blixard.log.v1.BackupActivity.start_time:type_name -> google.protobuf.Timestamp
+	0,  // 21: blixard.log.v1.EnableBackupsOp.settings:type_name -> blixard.log.v1.BackupSettings
+	8,  // 22: blixard.log.v1.RecordBackupOp.result:type_name -> blixard.log.v1.BackupResult
+	11, // 23: blixard.log.v1.RecordBackupOp.activity:type_name -> blixard.log.v1.BackupActivity
+	7,  // 24: blixard.log.v1.RecordBackupOp.inventory:type_name -> blixard.log.v1.InventoryChange
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_backup_proto_init() }
@@ -1719,7 +1821,7 @@ func file_blixard_log_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_backup_proto_rawDesc), len(file_blixard_log_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -80,7 +80,7 @@ func (c *Checker) importImage() error {
 	if err != nil {
 		return err
 	}
-	imported, err := draft.ImportImage(c.Client, "", bytes.NewReader(checker.Archive), 0)
+	imported, err := draft.ImportImage(c.Client, &blixardv1.ImportImageHeader{}, bytes.NewReader(checker.Archive), 0)
 	if err != nil {
 		return err
 	}

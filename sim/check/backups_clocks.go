@@ -64,7 +64,9 @@ func (ck *backupsChecker) isPostponed(w *env, state *cluster.State, duty backupD
 			continue
 		}
 
-		if believedTime(w, m, state, duty)+2*duty.period()+roundTime > m.Clock.WallTime(deadline) {
+		believed := believedTime(w, m, state, duty)
+		isAhead := believed > m.Clock.WallTime(w.Now)
+		if isAhead && believed+2*duty.period()+roundTime > m.Clock.WallTime(deadline) {
 			return true
 		}
 	}

@@ -54,11 +54,13 @@ func (ck *imagesChecker) resolveTag(tag string) (digests []string) {
 
 func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster.Change) {
 	var touched []*logv1.ArtifactRecord // before and after the entry
+	isGone := map[string]bool{}
 	for i := range changes {
 		if digest, ok := changes[i].Artifact(); ok {
 			artifact, _ := changes[i].Record.(*logv1.ArtifactRecord)
 			touched = append(touched, ck.images[digest], artifact)
 			ck.images[digest] = artifact
+			isGone[digest] = artifact == nil
 			if artifact.GetContainer() == nil {
 				delete(ck.images, digest)
 			}
@@ -67,7 +69,8 @@ func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster
 
 	for _, artifact := range touched {
 		// artifactsChecker checks that such an image was unused for long enough.
-		if IsOfDeploys(artifact) && ck.images[artifact.Digest] == nil {
+		hasExpired := IsOfDeploys(artifact) && isGone[artifact.Digest] && w.access.acceptedCommand(changes).GetDeleteImage() == nil
+		if hasExpired {
 			continue
 		}
 		for _, tag := range artifact.GetContainer().GetReferences() {

@@ -310,6 +310,10 @@ func (ck *updatesChecker) checkSavedSpecs(w *env, op *logv1.RestoreBackupOp) {
 		}
 
 		// No rollback may put the restored writable layer over another image.
+		isLayer := func(disk *logv1.RestoredVolume) bool { return disk.Name == bootspec.WritableLayerDisk }
+		if !slices.ContainsFunc(restored.Disks, isLayer) {
+			continue
+		}
 		ck.history[vm.Uid] = slices.DeleteFunc(ck.history[vm.Uid], func(earlier *logv1.Generation) bool {
 			return slices.ContainsFunc(record.Containers(vm), func(container *logv1.VM) bool {
 				other := vmspec.ContainerSpec(earlier.Spec, record.ContainerName(container))

@@ -61,7 +61,9 @@ func (ck *volumesChecker) followReuse(w *env, e world.EntryApplied) {
 	}
 	for i, item := range items[len(items)-len(op.Volumes):] {
 		earlier, isReused := ck.stagedWith[item.Uid]
-		if isReused && (earlier == nil || !logv1.Equal(earlier, op.Volumes[i].Key)) {
+		hasSize := w.Newest.Volumes[item.Volume].GetSpec().GetSizeMib() == op.Volumes[i].SizeMib
+		fits := earlier != nil && logv1.Equal(earlier, op.Volumes[i].Key) && hasSize
+		if isReused && !fits {
 			w.FailRun(RestoresData, "index %d: %s was staged for {%v}, and is reused for {%v}", w.Newest.Index, item.Uid, earlier, op.Volumes[i].Key)
 		}
 		ck.stagedWith[item.Uid] = op.Volumes[i].Key

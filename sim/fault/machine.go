@@ -121,7 +121,8 @@ type WallJump struct {
 
 func (WallJump) draw(d drawer) Fault {
 	node := d.drawNode()
-	by := time.Duration(chance.Uniform(d.Rand, -1000*time.Hour, 1000*time.Hour))
+	limit := chance.Pick(d.Rand, time.Hour, 1000*time.Hour) // a time that is only a little ahead is believed
+	by := time.Duration(chance.Uniform(d.Rand, -limit, limit))
 	return WallJump{node, by.Truncate(time.Second)}
 }
 

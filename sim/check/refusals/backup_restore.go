@@ -42,7 +42,10 @@ func (p *prediction) hasPopulated(wanted *logv1.StagedVolume, host string) bool 
 	hasData := func(item *logv1.SessionItem) bool {
 		volume := p.Volume(item.Volume)
 		isReady := volume.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
-		return isReady && volume.Node == host && logv1.Equal(item.RestoreKey, wanted.Key)
+		if !isReady || !volume.IsStaged() {
+			return false
+		}
+		return volume.Node == host && volume.Spec.SizeMib == wanted.SizeMib && logv1.Equal(item.RestoreKey, wanted.Key)
 	}
 	return wanted.Key != nil && newest.Any(p.Records, func(s *logv1.Session) bool { return slices.ContainsFunc(s.Items, hasData) })
 }

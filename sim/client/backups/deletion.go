@@ -18,6 +18,8 @@ type Deleted struct {
 	world.External
 	State           *cluster.State
 	Listed, Removed []*logv1.BackupSummary
+	// HasLostLock is set if the cluster has ended the server's session, which that server may not have noticed.
+	HasLostLock bool
 }
 
 // getsDeletion reports whether an admin asks this server to delete backups now.
@@ -59,13 +61,13 @@ func (k *worker) deleteBackups() {
 	})
 }
 
-// forget removes backups from their repository, unless the target or the loss of the lock prevents that.
+// forget removes backups from their repository, unless the target prevents that.
 func (k *worker) forget(deleted Deleted, chosen []*logv1.BackupSummary) {
-	view := k.w.View()
-	hasLock := view != nil && view.Session(k.lockSession) != nil
-	if !hasLock || k.w.Now < k.outageEnd || k.strikes("DeletionRefused", 10) {
+	if k.w.Now < k.outageEnd || k.strikes("DeletionRefused", 10) {
 		return
 	}
+	view := k.w.View()
+	deleted.HasLostLock = view == nil || view.Session(k.lockSession) == nil
 
 	id := repositoryOf(deleted.State)
 	var left []*logv1.BackupSummary

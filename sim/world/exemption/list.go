@@ -467,4 +467,10 @@ var (
 		Page:     "spec/backup.md",
 		Sentence: "So a clock that was ahead delays a backup and its report by at most an hour.",
 	})
+	DeletionWithoutLock = add(Exemption{
+		Name:     "DeletionWithoutLock",
+		Excuses:  "A deleted backup counts as missing, because its server had lost the lock before it deleted.",
+		Page:     "spec/backup.md",
+		Sentence: "If the server is cut off from the cluster for 20 s just before it deletes, the backups may be reported as missing.",
+	})
 )

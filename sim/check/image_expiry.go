@@ -59,7 +59,9 @@ func checkTagOwners(w *env, op *logv1.AddContainerOp, old, now *logv1.ArtifactRe
 }
 
 func checkNoSession(w *env, digest string) {
-	isOpen := func(session *logv1.Session) bool { return !session.Ended && session.Deadline >= w.Newest.Meta.LoggedTime }
+	isOpen := func(session *logv1.Session) bool {
+		return !session.Ended && session.Deadline >= w.Newest.Meta.LoggedTime
+	}
 	if newest.Any(w.before, isOpen) {
 		w.FailRun(SessionHoldsAll, "index %d: %.8s is collected during a session", w.Newest.Index, digest)
 	}

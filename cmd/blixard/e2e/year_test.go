@@ -97,7 +97,9 @@ func startYear(t *testing.T) *year {
 	y.templates = filepath.Join(t.TempDir(), "templates")
 	installKernel(t, y.kernels, "1")
 	y.Cluster = upForImages(t, 3, func(o *options) {
-		o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_CACHE="+y.kernels, "BLIXARD_TEMPLATE_DIR="+y.templates) }
+		o.change = func(_ int, n *Node) {
+			n.Env = append(n.Env, "BLIXARD_CACHE="+y.kernels, "BLIXARD_TEMPLATE_DIR="+y.templates)
+		}
 	})
 	y.Must("cluster", "settings", "set", "--image-retention", "10s", "--trash-requested", "10s", "--trash-inferred", "10s")
 	y.hook = y.startWebhook()

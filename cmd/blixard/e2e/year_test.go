@@ -58,7 +58,10 @@ func TestAYearInService(t *testing.T) {
 	y.deployAndBackUp(2)
 
 	y.upgradeKernel()
-	y.deployAndBackUp(7)
+	y.deployAndBackUp(1)
+
+	y.drill()
+	y.deployAndBackUp(6)
 
 	// By now, the history of the VM is full, and has only the new kernel.
 	summer := y.takeStock()
@@ -150,6 +153,19 @@ func (y *year) upgradeKernel() {
 	patched.upgradeServer("2")
 	y.AwaitReady()
 	y.Prints([]string{"Restarted 1 VM"}, "kernel", "upgrade")
+}
+
+// drill brings the last backup back on a spare machine, which it then removes.
+func (y *year) drill() {
+	y.awaitPruning()
+	spare, report := y.runDrill(y.sheet)
+	y.t.Log(report)
+
+	versions := strings.Fields(spare.Must("exec", "app", "cat", "/data/versions"))
+	if newest := fmt.Sprint(len(y.releases)); !slices.Contains(versions, newest) {
+		y.t.Errorf("the drill has the versions %v, but not %s", versions, newest)
+	}
+	spare.deleteMachines()
 }
 
 // takeStock waits until the periods have ended, and counts the records of the state, and the files of the nodes and the repository.

@@ -20,7 +20,7 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 	clients := []string{
 		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_voter",
 		"put_secret", "reseal_secret", "delete_secret",
-		"enable_backups", "disable_backups", "request_backups", "record_backup", "accept_backup_loss", "set_volume_backup",
+		"enable_backups", "disable_backups", "request_backups", "record_backup", "accept_backup_loss", "resume_pruning", "set_volume_backup",
 		"set_webhook", "set_delivered_alerts", "reseal_setting", "stage_volumes", "restore_backup", "populate_volume",
 		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce_artifact", "tag_image",
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "create_network", "delete_network", "allow_host_ports", "add_floating_address", "delete_floating_address", "readmit", "confirm_off", "confirm_old_off",

@@ -44,6 +44,9 @@ func ChooseForDeletion(s State, listed []*logv1.BackupSummary, names []string, c
 
 // checkMayDelete returns why no pruning could run now, or nil. A deletion also frees all data that no snapshot uses.
 func checkMayDelete(s State, listed []*logv1.BackupSummary, clock Clock) *logv1.Error {
+	if s.Meta().GetTrial() != nil {
+		return text.FailedPrecondition("", text.TrialOnlyReads)
+	}
 	// Each stored state expects the deleted backups, so the cluster must be saved again.
 	if !IsEnabled(s) {
 		return text.FailedPrecondition("", text.BackupsNotEnabled)

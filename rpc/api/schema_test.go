@@ -30,7 +30,8 @@ func TestResourcesHaveOneShape(t *testing.T) {
 				name := string(m.Name())
 				in := fields(m.Input())
 				out := fields(m.Output())
-				if (unnamed[string(f.Services().Get(i).Name())] || name == "SetKernel" || name == "GetCheckerImage") && !slices.Contains(in, "name") {
+				isUnnamed := unnamed[string(f.Services().Get(i).Name())] || slices.Contains([]string{"SetKernel", "GetCheckerImage", "GetProjectFiles"}, name)
+				if isUnnamed && !slices.Contains(in, "name") {
 					continue
 				}
 				var want []string

@@ -16,7 +16,7 @@ import (
 
 // Down stops the daemon, and the VMs unless keepVMs is set. The next start runs these VMs again.
 func (m *Machine) Down(ctx context.Context, keepVMs bool) error {
-	lock, err := m.lockExisting(ctx, "stop", "send it SIGTERM; that does not stop its VMs")
+	lock, err := m.lockExisting(ctx, "stop", "run 'blixard shutdown' with its flags to stop its VMs, and then send it SIGTERM")
 	if err != nil {
 		return err
 	}

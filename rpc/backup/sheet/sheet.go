@@ -38,6 +38,7 @@ const introduction = title + `
 #
 #     blixard cluster restore recovery-sheet.txt
 #
+# That replaces the old cluster. For a fire drill beside it, add --trial.
 # If the repository has moved or has other keys by then, first correct the lines below.
 
 `

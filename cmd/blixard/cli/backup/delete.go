@@ -48,6 +48,7 @@ func (c *deleteCmd) Run(cli *cmdclient.Client) error {
 
 	if cli.Format.IsTable() {
 		fmt.Fprintf(cli.Out, "Deleted %s, and freed %s.\n", output.Count(len(result.Backups), "backup"), output.Bytes(result.FreedBytes))
+		fmt.Fprintln(cli.Err, "Data that other backups share are kept. The cluster's state is now saved again, so that a restore doesn't miss the deleted ones.")
 		return nil
 	}
 	return cli.Print(result, c.table(result.Backups))

@@ -22,6 +22,12 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
+	if cli.Format.IsTable() && !status.Enabled && isTrial(cli) {
+		fmt.Fprintf(cli.Out, "This cluster is a trial restore, which only reads the backups in %s. 'blixard backup list' shows them.\n",
+			output.OneLine(status.Settings.GetTarget()))
+		return nil
+	}
+
 	if cli.Format.IsTable() {
 		fmt.Fprint(cli.Out, describeSettings(status))
 		if status.Settings == nil {
@@ -35,6 +41,12 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 		fmt.Fprintln(cli.Out)
 	}
 	return cli.Print(status, subjectTable(status.Subjects))
+}
+
+// isTrial reports whether the cluster is known to be a trial restore.
+func isTrial(cli *cmdclient.Client) bool {
+	response, _ := cli.API.Cluster.GetCluster(cli.Context(), &blixardv1.GetClusterRequest{})
+	return response.GetStatus().GetRestore().GetTrial() != nil
 }
 
 // describeSettings returns some lines about when and where backups are made.

@@ -105,8 +105,8 @@ func checkEffect(w *env, latest *newest.State, cmd *logv1.Command, resp *logv1.R
 
 	isUpload := cmd.GetAnnounceArtifact() != nil && !cmd.GetAnnounceArtifact().Gone
 	artifact := resp.GetArtifact()
-	isUnused := IsCollectable(artifact) || (IsOfDeploys(artifact) && artifact.References == 0)
-	if isUpload && isUnused && artifact.UnusedSince < latest.Meta.LoggedTime {
+	isUnused := func() bool { return IsCollectable(artifact) || (IsOfDeploys(artifact) && artifact.References == 0) }
+	if isUpload && isUnused() && artifact.UnusedSince < latest.Meta.LoggedTime {
 		w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", latest.Index, artifact.Digest)
 	}
 

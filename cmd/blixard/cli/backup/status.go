@@ -45,8 +45,8 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 
 // isTrial reports whether the cluster is known to be a trial restore.
 func isTrial(cli *cmdclient.Client) bool {
-	response, _ := cli.API.Cluster.GetCluster(cli.Context(), &blixardv1.GetClusterRequest{})
-	return response.GetStatus().GetRestore().GetTrial() != nil
+	restore, _ := cluster.GetRestore(cli)
+	return restore.GetTrial() != nil
 }
 
 // describeSettings returns some lines about when and where backups are made.

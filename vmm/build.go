@@ -63,6 +63,13 @@ func (u *Unit) isBuilding() bool { return u.build.id != 0 && u.hasIssuedBuild() 
 // hasBuildFailed reports whether the Build of the assigned spec has failed or was cancelled.
 func (u *Unit) hasBuildFailed() bool { return u.hasIssuedBuild() && u.build.id == 0 && !u.isBuilt() }
 
+// forgetFailureOfWithdrawnKernel lets a user try a kernel again. Otherwise its old error would cause a fallback before any download.
+func (u *Unit) forgetFailureOfWithdrawnKernel() {
+	if u.build.spec.kernel != u.Want.GetKernel() {
+		u.build.failed.message = ""
+	}
+}
+
 // planBuild builds the spec for the next start while the instance runs.
 func (u *Unit) planBuild(now int64, c Context) *Action {
 	if !u.needsBuildWhileRunning() {

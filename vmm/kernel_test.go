@@ -112,3 +112,20 @@ func TestFallbackKernelIsBuiltAgainAndHasABackoff(t *testing.T) {
 	r.finishAction(Start, "no space left on device")
 	r.wantActions()
 }
+
+// Seed 6066032.
+func TestKernelThatIsTriedAgainHasNoOldError(t *testing.T) {
+	r := runningRig(t)
+	old := r.Want.Kernel
+	r.Want.Kernel = "new"
+	r.restartVM()
+	r.wantActions(Build)
+	r.finishAction(Build, "no node has the file")
+
+	r.Want.Kernel = old
+	r.Want.Run = false
+	r.wantActions(Stop)
+
+	r.Want.Kernel = "new"
+	wantEqual(t, r.Observation().BuildMessage, "")
+}

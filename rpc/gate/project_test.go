@@ -24,7 +24,7 @@ func TestEachCallOfEditorsIsCheckedForProjects(t *testing.T) {
 		"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 		"ReadDisk", "DownloadImage", "AdoptOrphanedDisk", "DeleteOrphanedDisk",
 	}
-	harmless := []string{"PrefetchImage", "GetCheckerImage"}
+	harmless := []string{"PrefetchImage"}
 
 	classified := slices.Concat(onlyWithCommands, checkedByHandlers, harmless)
 	for method, right := range gate.MethodRights {

@@ -40,7 +40,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
 		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "GetIngress", "CheckFirewalls",
-		"ReadStatsHistory", "GetLock", "GetOrphanedDisk", "MeasureSpace",
+		"ReadStatsHistory", "GetLock", "GetOrphanedDisk", "MeasureSpace", "GetCheckerImage",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {
@@ -52,7 +52,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "VerifyVolume", "RepairVolume", "DeleteVolume",
-		"GetCheckerImage", "ReadDisk", "WriteVolume", "AdoptOrphanedDisk", "DeleteOrphanedDisk",
+		"ReadDisk", "WriteVolume", "AdoptOrphanedDisk", "DeleteOrphanedDisk",
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.

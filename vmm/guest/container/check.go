@@ -28,9 +28,12 @@ const (
 // CheckDisk runs e2fsck on each ext4 file system of a device, and writes nothing to the device. It runs in a container
 // with abi.CheckerPath.
 func CheckDisk(device string, output io.Writer) error {
-	systems, err := readFileSystems(device)
+	systems, skipped, err := readFileSystems(device)
 	if err != nil {
 		return err
+	}
+	for _, number := range skipped {
+		fmt.Fprintf(output, "Partition %d %s\n", number, summary.SkippedNote)
 	}
 
 	replayed := "" // the device with the results of the recoveries
@@ -65,7 +68,7 @@ func CheckDisk(device string, output io.Writer) error {
 
 // RepairDisk lets e2fsck correct each ext4 file system of a device, and then checks the result.
 func RepairDisk(device string, output io.Writer) error {
-	systems, err := readFileSystems(device)
+	systems, _, err := readFileSystems(device)
 	if err != nil {
 		return err
 	}
@@ -83,22 +86,27 @@ func RepairDisk(device string, output io.Writer) error {
 	return CheckDisk(device, output)
 }
 
-func readFileSystems(device string) ([]summary.FileSystem, error) {
+// readFileSystems also returns the numbers of the partitions without ext4.
+func readFileSystems(device string) (systems []summary.FileSystem, skipped []int, _ error) {
 	disk, err := os.Open(device)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer disk.Close()
 	size, err := disk.Seek(0, io.SeekEnd)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
-	systems, err := summary.Read(disk, size)
-	if err == nil && len(systems) == 0 {
-		return nil, ErrNoFileSystem
+	systems, err = summary.Read(disk, size)
+	if err != nil {
+		return nil, nil, err
 	}
-	return systems, err
+	if len(systems) == 0 {
+		return nil, nil, ErrNoFileSystem
+	}
+	skipped, err = summary.SkippedPartitions(disk, size, systems)
+	return systems, skipped, err
 }
 
 // runChecker returns ErrDamaged if e2fsck leaves errors.
@@ -108,6 +116,7 @@ func runChecker(device string, system summary.FileSystem, output io.Writer, opti
 		device += "?offset=" + strconv.FormatInt(system.Offset, 10)
 	}
 
+	options = append(system.CheckerOptions(), options...)
 	cmd := exec.Command(abi.CheckerPath, append(options, device)...)
 	cmd.Env = []string{"LD_LIBRARY_PATH=" + abi.CheckerLibraries}
 	cmd.Stdout = output

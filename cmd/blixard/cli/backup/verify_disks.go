@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/transfer"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/storage/ext4/summary"
 )
 
 // savedDisk is a restored volume, or a restored disk of a VM. Both names of a disk have the form VM/DISK.
@@ -83,6 +84,9 @@ func (d savedDisk) verify(checker *transfer.Checker, session uint64) error {
 	switch {
 	case err == nil:
 		fmt.Fprintf(cli.Err, "The file system of %s has no errors.\n", log.name)
+		for _, note := range log.skippedPartitions() {
+			fmt.Fprintf(cli.Err, "%s: %s\n", log.name, note)
+		}
 		return nil
 	case errors.Is(err, transfer.ErrDamaged):
 		why = "e2fsck reports:\n" + log.beginning()
@@ -138,6 +142,17 @@ func (l *checkLog) Write(data []byte) (int, error) {
 		}
 	}
 	return len(data), nil
+}
+
+// skippedPartitions returns the lines about partitions without ext4, with which the output begins.
+func (l *checkLog) skippedPartitions() (notes []string) {
+	for line := range strings.Lines(string(l.text)) {
+		line = strings.TrimSpace(line)
+		if strings.HasSuffix(line, summary.SkippedNote) {
+			notes = append(notes, output.OneLine(line))
+		}
+	}
+	return notes
 }
 
 // beginning returns the first lines that are not empty.

@@ -26,11 +26,14 @@ type FileSystem struct {
 	UsedBytes, AvailableBytes   uint64
 	UsedInodes, AvailableInodes uint64
 
-	// IsDamaged is set if a kernel has recorded an error, or if the superblock or a group descriptor is invalid.
+	// IsDamaged is set if a kernel has recorded an error, or if the superblock or a group descriptor is missing or invalid.
 	IsDamaged bool
 	// NeedsRecovery is set while the file system is mounted, and after a crash. Its journal or its list of orphaned inodes
 	// then has work that the next mount completes.
 	NeedsRecovery bool
+
+	// These are set if only a backup of the superblock was found. The size is bytes.
+	backupBlock, backupBlockSize int64
 }
 
 // Read returns the ext4 file systems of a disk that has size bytes, at most 16. It fails only if a read fails.
@@ -66,6 +69,9 @@ func readFileSystem(disk *io.SectionReader) (*FileSystem, error) {
 	raw := make(fields, superblockSize)
 	if _, err := disk.ReadAt(raw, superblockAt); err != nil {
 		return nil, err
+	}
+	if raw.u16(magicAt) != magic {
+		return findByBackup(disk)
 	}
 	if !isExt4(raw) {
 		return nil, nil

@@ -163,6 +163,18 @@ func TestFileSystemIsFoundInItsPartition(t *testing.T) {
 		if got[0].Partition != 2 || got[0].Offset != offset || got[0].UsedBytes < 3<<20 {
 			t.Errorf("%s: got %+v", name, got)
 		}
+
+		clear(disk[offset:][:4096])
+		got, err = Read(bytes.NewReader(disk), int64(len(disk)))
+		if err != nil || len(got) != 1 || !got[0].IsDamaged {
+			t.Errorf("%s: got %+v, %v without the superblock", name, got, err)
+		}
+
+		clear(disk[offset:])
+		skipped, err := SkippedPartitions(bytes.NewReader(disk), int64(len(disk)), nil)
+		if err != nil || len(skipped) != 1 || skipped[0] != 2 {
+			t.Errorf("%s: the skipped partitions are %v, %v", name, skipped, err)
+		}
 	}
 }
 
@@ -198,4 +210,40 @@ func FuzzRead(f *testing.F) {
 			t.Errorf("%d bytes were read, with the error %v", disk.readBytes, err)
 		}
 	})
+}
+
+func TestLostSuperblockIsDamage(t *testing.T) {
+	for _, blockSize := range []string{"1024", "2048", "4096"} {
+		t.Run(blockSize, func(t *testing.T) {
+			path := newDisk(t, "200M", "-b "+blockSize)
+			overwrite(t, path, 0, make([]byte, 4096))
+
+			got := readOne(t, path)
+			if !got.IsDamaged {
+				t.Fatalf("got %+v", got)
+			}
+
+			// The exit code tells that something was corrected.
+			out, _ := exec.Command("/sbin/e2fsck", append(got.CheckerOptions(), "-f", "-y", path)...).CombinedOutput()
+			if got := readOne(t, path); got.IsDamaged || got.UsedBytes < 3<<20 {
+				t.Errorf("got %+v after the repair:\n%s", got, out)
+			}
+		})
+	}
+}
+
+func TestRemainsOfExt4UnderAnotherFormatAreNotDamage(t *testing.T) {
+	for signature, offset := range map[string]int64{"XFSB": 0, "LUKS\xba\xbe": 0, "_BHRfS_M": 65600, "SWAPSPACE2": 4086} {
+		path := newDisk(t, "16M", "-b 1024")
+		overwrite(t, path, 0, make([]byte, 4096))
+		overwrite(t, path, offset, []byte(signature))
+		disk, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if got, err := Read(bytes.NewReader(disk), int64(len(disk))); err != nil || len(got) != 0 {
+			t.Errorf("%q: got %+v, %v", signature, got, err)
+		}
+	}
 }

@@ -18,6 +18,7 @@ const (
 	magicAt          = 0x38
 	stateAt          = 0x3a
 	revisionAt       = 0x4c
+	groupNumberAt    = 0x5a
 	compatibleAt     = 0x5c
 	incompatibleAt   = 0x60
 	readOnlyAt       = 0x64
@@ -69,9 +70,10 @@ type superblock struct {
 	hasChecksums, hasErrors, needsRecovery bool
 }
 
+const magic = 0xef53
+
 // isExt4 also looks at the revision, because one in 65,536 encrypted disks has the magic number by chance.
 func isExt4(raw fields) bool {
-	const magic = 0xef53
 	return raw.u16(magicAt) == magic && raw.u32(revisionAt) <= 1 && !raw.has(journalDevice)
 }
 

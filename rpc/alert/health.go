@@ -2,6 +2,7 @@ package alert
 
 import (
 	"fmt"
+	"sort"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -27,7 +28,7 @@ const (
 func countCrashes(view *cluster.State, now time.Time) map[string]int {
 	counts := map[string]int{}
 	lastFailure := map[string]time.Time{}
-	view.Events(0, func(event *logv1.Event) bool {
+	view.Events(revisionBefore(view, crashWindow), func(event *logv1.Event) bool {
 		at := time.Unix(0, event.WallTime)
 		isRecentFailure := event.Type == string(vocab.EventVMFailed) && now.Sub(at) < crashWindow
 		if !isRecentFailure || event.Index < view.VMByUID(event.VmUid).GetChangeRevision() {
@@ -41,6 +42,19 @@ func countCrashes(view *cluster.State, now time.Time) map[string]int {
 		return true
 	})
 	return counts
+}
+
+// revisionBefore returns the revision after which no event is older than age. It searches by the logged time, which never
+// goes back and is not faster than a clock.
+func revisionBefore(view *cluster.State, age time.Duration) uint64 {
+	return uint64(sort.Search(int(view.Revision()), func(revision int) bool {
+		isRecent := true
+		view.Events(uint64(revision), func(next *logv1.Event) bool {
+			isRecent = next.LoggedTime+uint64(age) >= view.Meta().GetLoggedTime()
+			return false
+		})
+		return isRecent
+	}))
 }
 
 // ofRunning returns the problem of a running container, or nil. A VM that is not a pod is its own only container.

@@ -36,6 +36,8 @@ type Notifier struct {
 
 	Conditions *condition.Monitor
 
+	recent recentAlerts
+
 	// ages tracks all problems for List, also without a webhook.
 	mu   sync.Mutex
 	ages tracker
@@ -77,6 +79,7 @@ func (n *Notifier) check(ctx context.Context) error {
 
 	now := time.Now()
 	alerts := n.collect(ctx, view, status, now)
+	n.recent.set(now, alerts)
 	n.noteAges(now, slices.Concat(OfServer(status), alerts))
 	if view.AlertWebhook() == nil {
 		return nil

@@ -22,10 +22,18 @@ func (n *Notifier) collect(ctx context.Context, view *cluster.State, status core
 }
 
 // List returns the present problems. Those that have not lasted for the grace period of their type are marked as pending.
+// In a large cluster, the result may be as old as maxReuse.
 func (n *Notifier) List(ctx context.Context, view *cluster.State) []*blixardv1.Alert {
 	now := time.Now()
 	status := n.Store.Status()
-	alerts := slices.Concat(OfServer(status), n.collect(ctx, view, status, now))
+	collect := func() []*blixardv1.Alert { return n.collect(ctx, view, status, now) }
+
+	alerts := OfServer(status)
+	if isLarge(view) {
+		alerts = append(alerts, n.recent.get(now, collect)...)
+	} else {
+		alerts = append(alerts, collect()...)
+	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()

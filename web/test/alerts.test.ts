@@ -33,6 +33,13 @@ test("an alert is shown until it ends, and no state is shown without a quorum", 
     await web.link("1 alert").click();
   });
 
+  await test.step("it stays while the alerts can't be read", async () => {
+    await page.route("**/ListAlerts", (route) => route.abort());
+    await expect(page.getByRole("banner")).toContainText("Alerts unknown");
+    await expect(alerts).toContainText(/present alerts are unknown.*VolumeDamaged/);
+    await page.unroute("**/ListAlerts");
+  });
+
   await test.step("it ends with the problem", async () => {
     await setState(1);
     await expect(alerts).toBeHidden();
@@ -40,12 +47,17 @@ test("an alert is shown until it ends, and no state is shown without a quorum", 
   });
 
   await test.step("without a quorum, nothing runs or is ready, also after a reload", async () => {
+    await web.go("volumes");
+    await expect(web.row("Volumes", /^data/)).toContainText("Ready");
     cluster.kill("n1");
     cluster.kill("n2");
+    await expect(web.row("Volumes", /^data/)).toContainText("Unknown");
+    await web.go("");
     await expect(web.tile("job")).toHaveAccessibleName(/Unknown/);
     await web.audit();
     await web.go("nodes");
     await expect(web.row("Nodes", /^n1/)).toContainText("Unknown");
+    await expect(page.getByRole("main")).not.toContainText("leader");
     for (const path of ["nodes/n1", "vms/job"]) {
       await web.go(path);
       await expect(web.state).toHaveText("Unknown");

@@ -1,5 +1,5 @@
 import { isRunning, leavesDisks } from "../model/vm";
-import { alerts } from "../state/alerts";
+import { alerts, areAlertsUnknown } from "../state/alerts";
 import { nodes, vms } from "../state/cluster";
 import { absentNodes } from "../state/nodes";
 import { outage, status } from "../state/status";
@@ -19,7 +19,8 @@ export function Survival() {
   if (!line) return <p class="note idle">There is no forecast for the loss of a node now.</p>;
   const survives = line.endsWith("all VMs run again.");
   const emptied = vms.value.filter((vm) => isRunning(vm) && leavesDisks(vm)).length;
-  const calmTone = alerts.value?.length === 0 ? "good" : "idle"; // green would read as "all is well"
+  const isCalm = alerts.value?.length === 0 && !areAlertsUnknown.value;
+  const calmTone = isCalm ? "good" : "idle"; // green would read as "all is well"
   return (
     <p class={`note ${survives ? calmTone : "warn"}`}>
       <Prose text={line.replace(/^Rehearsal: /, "")} />

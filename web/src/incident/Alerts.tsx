@@ -1,5 +1,5 @@
 import type { Alert } from "@api/alert";
-import { alerts } from "../state/alerts";
+import { alerts, areAlertsUnknown } from "../state/alerts";
 import { outage } from "../state/status";
 import { count, sentence } from "../text/format";
 import { Badge } from "../ui/Badge";
@@ -15,6 +15,7 @@ export function Alerts() {
   return (
     <section class="incident bad" aria-label="Alerts">
       <h2>{count(firing.length, "alert")}</h2>
+      {areAlertsUnknown.value && <p>This is the last answer. The present alerts are unknown.</p>}
       {firing.slice(0, maxAlerts).map((alert) => (
         <p key={`${alert.type} ${alert.subject}`}>
           <a href={pageOf(alert)}>{alert.type}</a>: <Prose text={sentence(alert.message)} />{" "}
@@ -42,7 +43,9 @@ function pageOf({ type, subject }: Alert) {
 /** The number of alerts, for the header of every view. */
 export function AlertCount() {
   const firing = alerts.value?.length;
-  if (!firing || outage.value) return null;
+  if (outage.value) return null;
+  if (areAlertsUnknown.value) return <Badge tone="warn" text="Alerts unknown" />;
+  if (!firing) return null;
   return (
     <a href="#/">
       <Badge tone="bad" text={count(firing, "alert")} />

@@ -2,7 +2,7 @@ import { CopyState, VolumePhase, type Replication, type Volume, type VolumeCopy 
 import { Actions } from "../actions/Actions";
 import { createVolume, usersOf, useVolumes, volumeActions } from "../actions/volume";
 import { useBackupStatus } from "../backup/Backups";
-import { alerted, type State, type Tone } from "../model/vm";
+import { alerted, unknown, type State, type Tone } from "../model/vm";
 import { volumeTitle } from "../model/volume";
 import { useGuards } from "../state/guards";
 import { absentNodes } from "../state/nodes";
@@ -75,6 +75,7 @@ const tones: Record<number, Tone> = {
 };
 
 function volumeState({ name, status }: Volume): State {
+  if (isStale.value) return unknown;
   if (status?.content?.fileSystems.some((system) => system.damaged)) return { text: "Damaged", tone: "bad" };
 
   // The phase is the last report of the host.

@@ -1,6 +1,7 @@
 import { BackupKind, type Backup, type BackupStatus, type BackupSubject } from "@api/backup";
 import { RestoreKind } from "@api/restore";
-import type { State } from "./vm";
+import { isStale } from "../state/standing";
+import { unknown, type State } from "./vm";
 
 /** A volume or a VM, which a backup can bring back. */
 export interface Content {
@@ -24,6 +25,7 @@ export function backupState(
   { kind, name, running, requested, failed, saved }: BackupSubject,
   status: BackupStatus,
 ): State {
+  if (isStale.value) return unknown;
   if (running) return { text: "Saving", tone: "busy" };
   if (requested) return { text: "Waiting", tone: "busy" };
   if (failed) return { text: "Failed", tone: "bad" };

@@ -45,6 +45,7 @@ export function nodeState(node: Node): State {
 /** Returns the part of a node in the quorum. */
 export function nodeRole({ name, status }: Node, leader?: string) {
   if (!status?.server) return "host";
-  if (name === leader && status.phase === NodePhase.READY) return "leader";
+  const leads = name === leader && status.phase === NodePhase.READY;
+  if (leads && !isStale.value) return "leader";
   return status.voter ? "server" : "standby";
 }

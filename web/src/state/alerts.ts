@@ -6,14 +6,18 @@ import { repeat } from "../api/repeat";
 import { timeoutMs } from "./query";
 import { alertSubjects } from "./standing";
 
-/** This is undefined until the first answer, and after a failed call. */
+/** The last answer. This is undefined until the first one. */
 export const alerts = signal<Alert[]>();
 
-function publish(firing?: Alert[]) {
+/** The last call has failed, so other alerts may fire by now. */
+export const areAlertsUnknown = signal(false);
+
+function publish(firing: Alert[]) {
   alerts.value = firing;
+  areAlertsUnknown.value = false;
 
   // A new set would render all tiles again.
-  const subjects = new Set(firing?.map((alert) => alert.subject));
+  const subjects = new Set(firing.map((alert) => alert.subject));
   if ([...subjects].join() !== [...alertSubjects.peek()].join()) alertSubjects.value = subjects;
 }
 
@@ -22,5 +26,5 @@ export function followAlerts() {
     const list = await api.alert.listAlerts({}, { signal, timeoutMs });
     publish(list.alerts.filter((alert) => !alert.pending));
   }
-  repeat(3000, readAlerts, () => publish(undefined));
+  repeat(3000, readAlerts, () => (areAlertsUnknown.value = true));
 }

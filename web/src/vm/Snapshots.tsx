@@ -1,11 +1,12 @@
-import { SnapshotPhase } from "@api/snapshot";
+import { SnapshotPhase, type Snapshot } from "@api/snapshot";
 import type { VM } from "@api/vm";
 import { Actions } from "../actions/Actions";
 import { snapshotActions, takeSnapshot } from "../actions/snapshot";
 import { allPages, api } from "../api/client";
-import { canMove, vmState, type Tone } from "../model/vm";
+import { canMove, unknown, vmState, type State, type Tone } from "../model/vm";
 import { editorOf } from "../state/guards";
 import { useAnswer, useQuery } from "../state/query";
+import { isStale } from "../state/standing";
 import { hasRole } from "../state/status";
 import { bytes, enumText, sentence, time } from "../text/format";
 import { Answer } from "../ui/Answer";
@@ -16,6 +17,11 @@ import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
 
 const tones: Record<number, Tone> = { [SnapshotPhase.READY]: "good", [SnapshotPhase.FAILED]: "bad" };
+
+function snapshotState({ status }: Snapshot): State {
+  if (isStale.value) return unknown;
+  return { tone: tones[status?.phase ?? 0] ?? "busy", text: enumText(SnapshotPhase, status?.phase) };
+}
 
 export function Snapshots({ vm }: { vm: VM }) {
   const query = useQuery((options) =>
@@ -53,9 +59,7 @@ export function Snapshots({ vm }: { vm: VM }) {
             wide="Notes"
             columns={{
               Name: (snapshot) => snapshot.name,
-              State: ({ status }) => (
-                <Badge tone={tones[status?.phase ?? 0] ?? "busy"} text={enumText(SnapshotPhase, status?.phase)} />
-              ),
+              State: (snapshot) => <Badge {...snapshotState(snapshot)} />,
               Taken: (snapshot) => time(snapshot.createTime),
               Size: ({ status }) => bytes(status?.sizeBytes),
               Host: ({ status }) => hostLink(status?.node),

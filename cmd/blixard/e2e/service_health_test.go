@@ -142,7 +142,7 @@ func TestDiskOfARunnerIsWatchedAndRepaired(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	c.commandLimit = 10 * time.Minute
-	flake := c.projectFlake(`nixosConfigurations.mail = guest { microvm.volumes = [ { image = "var.img"; size = 16; fsType = "ext4"; } ]; };`, bootingLines(t)...)
+	flake := c.projectFlake(`nixosConfigurations.mail = guest { microvm.volumes = [ { image = "var.img"; size = 200; fsType = "ext4"; } ]; };`, bootingLines(t)...)
 	c.Must("vm", "create", "mail", "--flake", flake)
 	c.awaitBoots("mail", "mail-one", 1)
 	c.expectOutput(`used: .*%`, "volume", "get", "mail/var.img")
@@ -157,6 +157,21 @@ func TestDiskOfARunnerIsWatchedAndRepaired(t *testing.T) {
 
 	c.enableBackups()
 	t.Log(c.Fails(failure.ExitError, []string{"mail/var.img in the backup", "is damaged"}, "backup", "verify", "mail"))
+
+	// The repaired copy would lack what the guest writes.
+	refused := make(chan result, 1)
+	go func() { refused <- c.Run("volume", "check", "mail/var.img", "--repair", "--yes") }()
+	c.AwaitOutput("check", "volume", "list", "-q")
+	c.Must("vm", "start", "mail")
+	if got := <-refused; got.code == 0 || !strings.Contains(got.err, "mail was started or changed") {
+		t.Fatalf("the repair of a VM that was started: %v", got)
+	}
+	c.Must("vm", "stop", "mail")
+
+	// Only the backup of the superblock is left.
+	if out, err := exec.Command("dd", "if=/dev/zero", "of="+file, "bs=2048", "count=1", "conv=notrunc").CombinedOutput(); err != nil {
+		t.Fatalf("dd: %v: %s", err, out)
+	}
 	t.Log(c.Fails(0, nil, "volume", "check", "mail/var.img", "--repair", "--yes"))
 	c.awaitMetric(0, "blixard_volume_damaged", "volume", "mail/var.img")
 	c.expectOutput("^$", "volume", "list", "-q")

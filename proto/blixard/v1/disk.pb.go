@@ -466,7 +466,7 @@ type WriteVolumeOptions struct {
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The VM that will use the volume.
 	VmSpec *VMSpec `protobuf:"bytes,4,opt,name=vm_spec,json=vmSpec,proto3" json:"vm_spec,omitempty"`
-	// Delete the volume with this session, unless a VM without delete_after_end uses it by then.
+	// Delete the volume with this session, unless a VM has used it. A reader with delete_after_end does not count.
 	Session uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
 	// As VM.project.
 	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`

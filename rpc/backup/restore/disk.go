@@ -68,11 +68,16 @@ func newDiskPlan(state *cluster.State, orphan *blixardv1.OrphanedDisk, req *blix
 	if owner := state.VMByUID(present.Owner); owner != nil {
 		volume.op = &logv1.RestoredVolume{Name: present.Disk}
 		p.kind = kindVM
+		p.owner = owner
 		p.vms = []*plannedVM{keepingSpec(owner, volume)}
 	} else {
 		volume.op = &logv1.RestoredVolume{Name: present.Name, ReplacesUid: present.Uid, Spec: present.Spec, Tags: present.Tags, Project: present.Project}
 		p.kind = kindVolume
 		p.volumes = []*plannedVolume{volume}
+	}
+
+	if err := p.checkOwnerUnchanged(state); err != nil {
+		return nil, err
 	}
 	return p, p.rehearse()
 }
@@ -165,22 +170,24 @@ func (r *run) copyOrphan(ctx context.Context, orphan *blixardv1.OrphanedDisk, ui
 		return err
 	}
 
-	if _, err := r.Store.AwaitVolume(ctx, uid); err != nil {
-		return err
-	}
-	return r.checkSpecsUnchanged(ctx)
+	_, err = r.Store.AwaitVolume(ctx, uid)
+	return err
 }
 
-// checkSpecsUnchanged refuses to undo an update that a VM has got during a long copy.
-func (r *run) checkSpecsUnchanged(ctx context.Context) error {
-	view, err := r.Store.State(ctx, backend.Linearizable)
-	if err != nil {
-		return err
+// checkOwnerUnchanged refuses to undo what a VM has got or written since the session of RestoreDisk began. The data may be
+// a copy that the client has made within that session. A VM that has stopped runs again only after a change by a user.
+func (p *plan) checkOwnerUnchanged(view *cluster.State) error {
+	if p.owner == nil || p.req.Session == 0 {
+		return nil
 	}
-	for _, vm := range r.plan.vms {
-		if !logv1.Equal(view.VMByUID(vm.op.Uid).GetSpec(), vm.present.Spec) {
-			return apierr.From(text.FailedPrecondition("", text.RestoreOutdated, vm.op.Name))
-		}
+
+	now := view.VMByUID(p.owner.Uid)
+	if !logv1.Equal(now.GetSpec(), p.owner.Spec) {
+		return apierr.From(text.FailedPrecondition("", text.RestoreOutdated, p.owner.Name))
+	}
+	if now.ChangeRevision > p.req.Session { // the id of a session is the revision of its creation
+		return apierr.FailedPrecondition("the VM "+now.Name+" was started or changed in the meantime, so its disk was not replaced",
+			"run the command again, and leave the VM alone until it has ended")
 	}
 	return nil
 }

@@ -35,6 +35,8 @@ type plan struct {
 	// deleted and retired are the VMs of state that the restore displaces. The retired ones are only stopped.
 	deleted, retired []*logv1.VM
 	notes            []string
+	// owner is the VM whose own disk RestoreDisk replaces, or nil.
+	owner *logv1.VM
 }
 
 // sources are the inputs of a plan.

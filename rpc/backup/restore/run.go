@@ -226,6 +226,10 @@ func (r *run) stopVMs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := r.plan.checkOwnerUnchanged(view); err != nil {
+		return err
+	}
+
 	affected := r.plan.vmsToStop(view)
 	running := onlyRunning(affected)
 	if err := checkMayStop(running); err != nil {

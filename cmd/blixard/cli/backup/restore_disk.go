@@ -36,23 +36,31 @@ func RestoreDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, pr
 		return err
 	}
 
-	if err := ReplaceDisk(cli, disk, target, project); err != nil {
+	req.ValidateOnly = false
+	send := func() (*blixardv1.RestorePlan, error) { return sendRestoreDisk(cli, req) }
+	if err := restoreUnderLock(cli, ProjectLock(project), &req.Session, send); err != nil {
 		return err
 	}
 	fmt.Fprintf(cli.Err, "So does the source. Once you have checked the data: blixard disk delete %s/%s\n", disk.Node, disk.Id)
 	return nil
 }
 
-// ReplaceDisk is RestoreDisk for a caller that has asked the user.
-func ReplaceDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, project string) error {
-	lock := ""
-	if project != "" {
-		lock = rollout.Lock(project)
+// ReplaceDisk is RestoreDisk for a caller that has asked the user, and has a session with the ProjectLock of the target.
+// It fails if the VM of a target VM/DISK was started or changed since that session began.
+func ReplaceDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target string, session uint64) error {
+	plan, err := sendRestoreDisk(cli, &blixardv1.RestoreDiskRequest{Node: disk.Node, Id: disk.Id, Target: target, Session: session})
+	if err != nil {
+		return explainInterruption(cli, plan, err)
 	}
+	return finishRestore(cli, plan)
+}
 
-	req := &blixardv1.RestoreDiskRequest{Node: disk.Node, Id: disk.Id, Target: target}
-	send := func() (*blixardv1.RestorePlan, error) { return sendRestoreDisk(cli, req) }
-	return restoreUnderLock(cli, lock, &req.Session, send)
+// ProjectLock returns the lock that keeps deploys away from a project, or "" without a project.
+func ProjectLock(project string) string {
+	if project == "" {
+		return ""
+	}
+	return rollout.Lock(project)
 }
 
 func sendRestoreDisk(cli *cmdclient.Client, req *blixardv1.RestoreDiskRequest) (*blixardv1.RestorePlan, error) {

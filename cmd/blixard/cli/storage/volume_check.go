@@ -47,10 +47,13 @@ func (c *volumeCheckCmd) Run(cli *cmdclient.Client) error {
 	}
 
 	isOwnDisk := strings.Contains(c.Name, "/")
-	if isOwnDisk {
-		err = c.checkCopy(cli)
-	} else {
+	switch {
+	case !isOwnDisk:
 		err = c.checkInPlace(cli, volume)
+	case c.Repair:
+		err = c.repairCopy(cli, volume)
+	default:
+		err = c.checkCopy(cli)
 	}
 	if err != nil {
 		return c.explain(err)
@@ -104,35 +107,52 @@ func (c *volumeCheckCmd) checkInPlace(cli *cmdclient.Client, volume *blixardv1.V
 	return checker.Repair(volume, log)
 }
 
-// checkCopy checks or repairs a copy of a VM's disk. A repaired copy then replaces the disk.
+// checkCopy checks a copy of a VM's disk.
 func (c *volumeCheckCmd) checkCopy(cli *cmdclient.Client) error {
-	if c.Repair {
-		if err := cli.Require(access.Administer); err != nil {
-			return err
-		}
-		effect := "A repaired copy replaces " + c.Name + ", and may lack damaged files. The present data become an orphaned disk."
-		if err := cli.RequireConsent("Repair?", []string{effect}); err != nil {
-			return err
-		}
+	checker := transfer.Checker{Client: cli}
+	log := output.FilterEscapes(cli.Err, output.ColorEscapes)
+	return cli.WithLock("", func(_ context.Context, session uint64) error {
+		return transfer.WithCopy(cli, c.Name, session, func(copied *blixardv1.Volume) error { return checker.Check(copied, log) })
+	})
+}
+
+// repairCopy repairs a copy of a VM's disk, which then replaces the disk. One session spans all steps: its lock keeps
+// deploys away, and the replacement is refused if the VM was started or changed since its beginning.
+func (c *volumeCheckCmd) repairCopy(cli *cmdclient.Client, volume *blixardv1.Volume) error {
+	if err := cli.Require(access.Administer); err != nil {
+		return err
+	}
+	effect := "A repaired copy replaces " + c.Name + ", and may lack damaged files. The present data become an orphaned disk."
+	if err := cli.RequireConsent("Repair?", []string{effect}); err != nil {
+		return err
+	}
+
+	vmName, _, _ := strings.Cut(c.Name, "/")
+	owner, err := cli.GetVM(vmName)
+	if err != nil {
+		return err
 	}
 
 	checker := transfer.Checker{Client: cli}
 	log := output.FilterEscapes(cli.Err, output.ColorEscapes)
-	return cli.WithLock("", func(_ context.Context, session uint64) error {
+	return cli.WithLock(backup.ProjectLock(owner.GetProject()), func(_ context.Context, session uint64) error {
+		// The VM may have been started during the question, or by a deploy that had the lock.
+		if err := c.checkAvailable(cli, volume); err != nil {
+			return err
+		}
+
 		return transfer.WithCopy(cli, c.Name, session, func(copied *blixardv1.Volume) error {
-			if !c.Repair {
-				return checker.Check(copied, log)
-			}
+			fmt.Fprintf(cli.Err, "Repairing a copy. If this command is killed, delete that with 'blixard volume delete %s'.\n", copied.Name)
 			if err := checker.Repair(copied, log); err != nil {
 				return err
 			}
-			return c.replaceDisk(cli, copied)
+			return c.replaceDisk(cli, copied, session)
 		})
 	})
 }
 
 // replaceDisk gives the disk the data of a volume. They pass through the trash, from where a restore replaces a disk atomically.
-func (c *volumeCheckCmd) replaceDisk(cli *cmdclient.Client, repaired *blixardv1.Volume) error {
+func (c *volumeCheckCmd) replaceDisk(cli *cmdclient.Client, repaired *blixardv1.Volume, session uint64) error {
 	const purge = false
 	if err := vm.DeleteTemporaryVolume(cli, repaired, purge); err != nil {
 		return err
@@ -144,7 +164,7 @@ func (c *volumeCheckCmd) replaceDisk(cli *cmdclient.Client, repaired *blixardv1.
 
 	for _, disk := range slices.Backward(trash.Disks) { // the newest first
 		if disk.Disk == repaired.Name && disk.Node == repaired.Status.Node {
-			return c.restoreFrom(cli, disk)
+			return c.restoreFrom(cli, disk, session)
 		}
 	}
 	return &failure.Failure{
@@ -155,17 +175,12 @@ func (c *volumeCheckCmd) replaceDisk(cli *cmdclient.Client, repaired *blixardv1.
 	}
 }
 
-func (c *volumeCheckCmd) restoreFrom(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk) error {
-	vmName, _, _ := strings.Cut(c.Name, "/")
-	owner, err := cli.GetVM(vmName)
-	if err != nil {
-		return err
-	}
-	if err := backup.ReplaceDisk(cli, disk, c.Name, owner.GetProject()); err != nil {
+func (c *volumeCheckCmd) restoreFrom(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, session uint64) error {
+	if err := backup.ReplaceDisk(cli, disk, c.Name, session); err != nil {
 		return err
 	}
 
-	_, err = cli.API.Disk.DeleteOrphanedDisk(cli.Context(), &blixardv1.DeleteOrphanedDiskRequest{Node: disk.Node, Id: disk.Id})
+	_, err := cli.API.Disk.DeleteOrphanedDisk(cli.Context(), &blixardv1.DeleteOrphanedDiskRequest{Node: disk.Node, Id: disk.Id})
 	return err
 }
 
@@ -178,7 +193,7 @@ func (c *volumeCheckCmd) explain(err error) error {
 	switch {
 	case errors.Is(err, transfer.ErrNoFileSystem):
 		refusal.What = "cannot check " + c.Name
-		refusal.Why = "it has another file system than ext4, or has lost its superblock"
+		refusal.Why = "it has another file system than ext4, or has lost its superblock and the first backup of that"
 		refusal.Next = "if it had ext4 and has copies, run 'blixard volume verify " + c.Name + "'; otherwise " + restore
 	case !errors.Is(err, transfer.ErrDamaged):
 		return err

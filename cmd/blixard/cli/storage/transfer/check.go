@@ -89,7 +89,8 @@ func (c *Checker) importImage() error {
 }
 
 // WithCopy calls use with a named volume that has the content of a disk VM/DISK, because no other VM can attach that disk.
-// The volume ends with a session. It is purged after use, unless use has deleted it.
+// The volume is purged after use, unless use has deleted it. If the command is killed, the volume ends with the session,
+// but not after a Repair: a volume that any VM could write is permanent.
 func WithCopy(cli *cmdclient.Client, disk string, session uint64, use func(*blixardv1.Volume) error) error {
 	project, err := vm.TemporaryProject(cli)
 	if err != nil {
@@ -102,7 +103,7 @@ func WithCopy(cli *cmdclient.Client, disk string, session uint64, use func(*blix
 	}
 
 	const purge = true
-	defer func() { _ = vm.DeleteTemporaryVolume(cli, volume, purge) }() // or the end of the session deletes it
+	defer func() { _ = vm.DeleteTemporaryVolume(cli, volume, purge) }()
 	return use(volume)
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -177,7 +178,9 @@ func TestDiskOfARunnerIsWatchedAndRepaired(t *testing.T) {
 	c.expectOutput("^$", "volume", "list", "-q")
 	c.expectOutput(`mail +var.img`, "disk", "list", "--orphaned")
 
-	if names := editFileSystem(t, c.Node(1).findVolumeFiles("var.img")[0], "ls"); !strings.Contains(names, "kept") {
+	isOrphan := func(path string) bool { return path == file }
+	repaired := slices.DeleteFunc(c.Node(1).findVolumeFiles("var.img"), isOrphan)
+	if names := editFileSystem(t, repaired[0], "ls"); !strings.Contains(names, "kept") {
 		t.Errorf("the repaired disk has %s", names)
 	}
 	c.Must("vm", "start", "mail")

@@ -2,6 +2,7 @@ package restore
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
@@ -58,5 +59,5 @@ func (p *plan) withKeptVolumes(refusal error) error {
 	if names == "" || !lacksSpace {
 		return refusal
 	}
-	return apierr.FailedPrecondition(detail.Message, detail.Advice+"; 'blixard volume delete"+names+"' frees what interrupted restores have read")
+	return apierr.FailedPrecondition(detail.Message, detail.Advice+"; 'blixard volume delete "+strings.TrimSpace(names)+"' frees what interrupted restores have read")
 }

@@ -136,10 +136,15 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 			return Administer
 		}
 		return Edit
+	case *logv1.Command_PutSecret:
+		if vmspec.FilesNumber(op.PutSecret.GetName()) > 0 { // also before the project exists
+			return Deploy
+		}
+		return Edit
 	case *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
 		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopyCount,
 		*logv1.Command_RecoverVolume, *logv1.Command_VerifyVolume, *logv1.Command_RepairVolume,
-		*logv1.Command_PutSecret, *logv1.Command_DeleteSecret,
+		*logv1.Command_DeleteSecret,
 		*logv1.Command_TagImage, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
 		return Edit
 	}

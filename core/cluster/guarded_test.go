@@ -90,3 +90,12 @@ func TestEditorGivesNoFileTheNameOfAnAdmins(t *testing.T) {
 	wantEqual(t, s.denialOf(&logv1.TagImageOp{Digest: digest, Name: "vmlinuz"}), "FileNameNeedsAdmin")
 	wantEqual(t, s.denialOf(&logv1.TagImageOp{Digest: digest, Name: "editor-vmlinuz"}), "")
 }
+
+// The first deploy of a project would put its files into the editor's secret.
+func TestEditorPreparesNoSecretForTheFilesOfAProject(t *testing.T) {
+	s := newShopScene(t)
+	if s.denialOf(&logv1.PutSecretOp{Name: "later_deployed-files.1", Encrypted: []byte("x")}) == "" {
+		t.Error("the editor may create the secret")
+	}
+	wantEqual(t, s.denialOf(&logv1.PutSecretOp{Name: "later_files.1", Encrypted: []byte("x")}), "")
+}

@@ -12,12 +12,12 @@ import (
 // ProjectFiles returns the secrets with the files from which a project was deployed, the newest first.
 func (s *State) ProjectFiles(project string) (list []*logv1.Secret) {
 	for secret := range Find[*logv1.Secret](s, "", index.OfProject(project)) {
-		if vmspec.FilesNumber(secret.Annotations) > 0 {
+		if vmspec.FilesNumber(secret.Name) > 0 {
 			list = append(list, secret)
 		}
 	}
 	slices.SortStableFunc(list, func(a, b *logv1.Secret) int {
-		return cmp.Compare(vmspec.FilesNumber(b.Annotations), vmspec.FilesNumber(a.Annotations))
+		return cmp.Compare(vmspec.FilesNumber(b.Name), vmspec.FilesNumber(a.Name))
 	})
 	return list
 }

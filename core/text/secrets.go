@@ -18,6 +18,9 @@ var (
 	SecretHidesMount = define("SecretHidesMount",
 		"the VM mounts something at %[1]s, and /run/secrets is a file system in memory",
 		"mount it at another path, or make it a secret")
+	SecretHasProjectFiles = define("SecretHasProjectFiles",
+		"the name %[1]q is reserved for the files of a project, which no VM may get",
+		"use another secret; 'blixard backup files PROJECT --deployed' prints those files")
 	SecretModeInvalid = define("SecretModeInvalid", "%[1]q is not the mode of a file", "use octal digits from 0001 to 0777, such as 0400")
 	SecretPathInvalid = define("SecretPathInvalid",
 		"%[1]q is not the path of a file",

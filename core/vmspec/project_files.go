@@ -1,14 +1,25 @@
 package vmspec
 
-import "strconv"
+import (
+	"strconv"
+	"strings"
+)
 
-// FilesAnnotation marks a secret whose value is a blixardv1.ProjectFiles. The annotation has the number of the deploy
-// that has read those files, and the secret with the highest number describes its project.
-const FilesAnnotation = "blixard/files-of-deploy"
+// FilesInfix is in the name of each secret whose value is a blixardv1.ProjectFiles, before the number of the deploy that
+// has read those files. The secret with the highest number describes its project.
+//
+// The files have passwords, so no spec may mount such a secret. The name decides that, because it can't change, and
+// applies before the first deploy too.
+const FilesInfix = "_deployed-files."
 
-// FilesNumber returns the number in the annotations of a secret, or 0 if that secret does not have the files of a project.
-func FilesNumber(annotations map[string]string) uint32 {
-	number, err := strconv.ParseUint(annotations[FilesAnnotation], 10, 32)
+// FilesNumber returns the number at the end of a secret's name, or 0 if that name is not for the files of a project.
+func FilesNumber(secret string) uint32 {
+	position := strings.LastIndex(secret, FilesInfix)
+	if position < 0 {
+		return 0
+	}
+
+	number, err := strconv.ParseUint(secret[position+len(FilesInfix):], 10, 32)
 	if err != nil {
 		return 0
 	}

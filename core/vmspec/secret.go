@@ -80,6 +80,9 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 			err.Field = at + ".secret"
 			return err
 		}
+		if FilesNumber(mount.Secret) > 0 {
+			return text.Invalid(at+".secret", text.SecretHasProjectFiles, mount.Secret)
+		}
 
 		check := checkSecretVariable
 		if mount.Variable == "" {

@@ -67,6 +67,7 @@ func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv
 		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopyCountOp, *logv1.RecoverVolumeOp, *logv1.RepairVolumeOp, *logv1.SetVolumeBackupOp:
 		reach.addResource(kind, name)
 	case *logv1.PutSecretOp:
+		reach.certain = vmspec.FilesNumber(op.Name) > 0
 		reach.possible = newest.Any(records, reach.hasReached)
 		reach.addVMs(func(vm *logv1.VM) bool { return mountsSecret(vm.Spec, op.Name) })
 	case *logv1.CreateVolumeOp, *logv1.VerifyVolumeOp, *logv1.DeleteSecretOp, *logv1.SetKernelOp:

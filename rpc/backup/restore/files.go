@@ -154,6 +154,6 @@ func (r *run) storeFiles(ctx context.Context, view *cluster.State, files *blixar
 	}
 
 	op := &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: secret.Name, Encrypted: encrypted, Replace: true}}
-	_, err = r.submit(ctx, &logv1.Command{Project: project, Tags: tagChange(secret), Op: op})
+	_, err = r.submit(ctx, &logv1.Command{Project: project, Op: op})
 	return secret.Name, err
 }

@@ -12,10 +12,9 @@ import (
 func FilesSecret(project string, deploy uint32, encoded []byte) *blixardv1.CreateSecretRequest {
 	const maxStem = 36 // leaves space for the rest of the name
 	return &blixardv1.CreateSecretRequest{
-		Name:        fmt.Sprint(Shorten(project, maxStem), "_deployed-files.", deploy),
-		Project:     project,
-		Annotations: map[string]string{vmspec.FilesAnnotation: fmt.Sprint(deploy)},
-		Spec:        &blixardv1.SecretSpec{Value: encoded},
-		Replace:     true,
+		Name:    fmt.Sprint(Shorten(project, maxStem), vmspec.FilesInfix, deploy),
+		Project: project,
+		Spec:    &blixardv1.SecretSpec{Value: encoded},
+		Replace: true,
 	}
 }

@@ -17,11 +17,11 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
-// The cluster keeps the files of a project's last successful deploy in a secret, from which they get into its backups.
+// The cluster keeps the files of a project's last deploy in a secret, from which they get into its backups.
 // The files of the deploy before stay too, because a rollback returns to them.
 
-// recordFiles updates those secrets after a successful deploy, rollback or --down. lock is the session of the deploy.
-// A failure is only a warning, because the project runs as the user has asked.
+// recordFiles updates those secrets after a deploy whose changes stay, or a successful rollback or --down. lock is the
+// session of the deploy. A failure is only a warning, because it does not affect the VMs.
 func (c *Cmd) recordFiles(cli *cmdclient.Client, src *source, lock uint64) {
 	if src.project.Name == "" || src.builtIn != nil || c.up.oneOff != nil {
 		return
@@ -44,7 +44,7 @@ func (c *Cmd) updateFileSecrets(ctx context.Context, cli *cmdclient.Client, src 
 	if err != nil {
 		return err
 	}
-	numberOf := func(secret *blixardv1.Secret) uint32 { return vmspec.FilesNumber(secret.Annotations) }
+	numberOf := func(secret *blixardv1.Secret) uint32 { return vmspec.FilesNumber(secret.Name) }
 
 	// A rollback keeps the number of the deploy that it undoes.
 	if c.Rollback {
@@ -98,10 +98,10 @@ func fileSecrets(cli *cmdclient.Client, project string) ([]*blixardv1.Secret, er
 	}
 
 	secrets := slices.DeleteFunc(list.Secrets, func(secret *blixardv1.Secret) bool {
-		return secret.Project != project || vmspec.FilesNumber(secret.Annotations) == 0
+		return secret.Project != project || vmspec.FilesNumber(secret.Name) == 0
 	})
 	slices.SortFunc(secrets, func(a, b *blixardv1.Secret) int {
-		return cmp.Compare(vmspec.FilesNumber(b.Annotations), vmspec.FilesNumber(a.Annotations))
+		return cmp.Compare(vmspec.FilesNumber(b.Name), vmspec.FilesNumber(a.Name))
 	})
 	return secrets, nil
 }

@@ -220,7 +220,21 @@ func AwaitsRestore(s State, subject Subject) bool {
 
 	// A restore of single volumes counts too. It reads without a lock, and the pruning rewrites the files of the repository.
 	for volume := range s.Volumes {
-		if !volume.IsDeleting() && (isUnrestored(volume) || volume.IsStaged()) {
+		if !volume.IsDeleting() && isUnrestored(volume) {
+			return true
+		}
+	}
+	return isStaging(s)
+}
+
+// isStaging reports whether a restore that has not ended has a staged volume. Those that an ended one keeps have all their data.
+func isStaging(s State) bool {
+	isStaged := func(item *logv1.SessionItem) bool {
+		volume := s.VolumeByUID(item.Uid)
+		return volume.IsStaged() && !volume.IsDeleting()
+	}
+	for session := range s.Sessions {
+		if !session.Ended && slices.ContainsFunc(session.Items, isStaged) {
 			return true
 		}
 	}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"testing"
 
+	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -75,4 +76,13 @@ func TestUnfinishedVolumeIsNotKept(t *testing.T) {
 	uid := s.stageContent("ant", "monday")
 	s.expireSessions()
 	wantEqual(t, s.VolumeByUID(uid).IsDeleting(), true)
+}
+
+func TestPruningWaitsForAKeptVolumeOnlyDuringARestore(t *testing.T) {
+	pruning := backup.Subject{Kind: backup.KindPruning}
+	s, _ := interruptedScene(t)
+	wantEqual(t, backup.AwaitsRestore(s.State, pruning), false)
+
+	s.stageContent("ant", "monday")
+	wantEqual(t, backup.AwaitsRestore(s.State, pruning), true)
 }

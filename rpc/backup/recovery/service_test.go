@@ -168,3 +168,15 @@ func TestRunKeepsDiskOfHostThatRejoinsAfterPlan(t *testing.T) {
 	s.duringWait = s.reportDisk
 	s.wantDiskKept(planned)
 }
+
+// The service has no Changes, so it can't confirm the end of a writer.
+func TestContinuedRestoreEndsNoWriter(t *testing.T) {
+	s := newRestoredServer(t)
+	later := &logv1.BackupSummary{Id: "later", ClusterId: "cluster-a", Generation: 1, Revision: 500, Time: &timestamppb.Timestamp{Seconds: 2}}
+	from := &source{listing: &repository.Listing{Backups: []*logv1.BackupSummary{later}}}
+
+	r := &run{Service: s.service(), source: from, plan: s.mustPlan()}
+	if err := r.endOldWriters(s.t.Context(), s.state.ReadOnlyCopy()); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -60,9 +60,9 @@ func (r *run) takeSteps(ctx context.Context) error {
 	}
 
 	// The cluster begins to write backups with the confirmation, so it must have the sheet's target before.
-	steps := []func(context.Context, *cluster.State) error{r.adoptTarget, r.endOldWriters}
+	steps := []func(context.Context, *cluster.State) error{r.adoptTarget}
 	if !r.isStateOnly {
-		steps = append(steps, r.confirmOff, r.removeOldNodes, r.acceptBackups)
+		steps = append(steps, r.confirmOff, r.endOldWriters, r.removeOldNodes, r.acceptBackups)
 	}
 
 	ctx = gate.AsServer(ctx, r.Store.Identity())
@@ -85,10 +85,12 @@ func (r *run) restoreState(ctx context.Context) error {
 	return r.Restore(ctx, r.plan.state, gate.CallerOf(ctx).Credential.LocalUser)
 }
 
-// endOldWriters lets the pruning pass the backups that the old cluster has made after the restored state. The user confirms
-// that its machines are off, and a further backup would show that they are not.
+// endOldWriters lets the pruning pass the backups that the old cluster has made after the restored state. The user has
+// confirmed that its machines are off, and a further backup would show that they are not.
+//
+// Only the call that restores the state has a listing from before the restore. That of a later call may have such a backup.
 func (r *run) endOldWriters(ctx context.Context, view *cluster.State) error {
-	if r.isTrial {
+	if r.isTrial || r.plan.saved == nil {
 		return nil
 	}
 

@@ -42,7 +42,8 @@ func (p *plan) displace(names []string) error {
 	}
 
 	for present := range cluster.Find[*logv1.VM](p.state, "", index.OfProject(p.req.Name)) {
-		if vmspec.DeployedProject(present) != "" && !present.Deleting {
+		isOneOff := rollout.RecordOf(present.Tags.GetAnnotations()).OneOff // has the spec of a service, but not its work
+		if vmspec.DeployedProject(present) != "" && !present.Deleting && !isOneOff {
 			p.displaceVM(present, saved)
 		}
 	}
@@ -51,13 +52,19 @@ func (p *plan) displace(names []string) error {
 
 // displaceVM decides what happens to one VM of the project.
 func (p *plan) displaceVM(present *logv1.VM, saved []*plannedVM) {
-	isRestored := slices.ContainsFunc(saved, func(vm *plannedVM) bool { return vm.op.Name == present.Name })
+	own := slices.IndexFunc(saved, func(vm *plannedVM) bool { return vm.op.Name == present.Name })
+	isRestored := own >= 0
+	gained := present.Spec.Volumes
+	if isRestored {
+		gained = mountsBeyond(present.Spec, saved[own].saved.Vm.Spec)
+	}
+
 	rival := slices.IndexFunc(saved, func(vm *plannedVM) bool {
 		spec := vm.saved.Vm.Spec
 		switch {
 		case vm.op.Name == present.Name:
 			return !p.state.MayRestoreInto(present, spec, slices.ContainsFunc(vm.backup.Volumes, isWritableLayer))
-		case sharesWrittenVolume(present.Spec, spec):
+		case sharesWrittenVolume(gained, spec.Volumes):
 			return true
 		case isRestored: // it gives up its ports with its spec
 			return false
@@ -89,10 +96,17 @@ func (p *plan) hasOwnData(vm *logv1.VM) bool {
 	})
 }
 
-// sharesWrittenVolume reports whether two effective specs mount a volume that one of them writes.
-func sharesWrittenVolume(a, b *blixardv1.VMSpec) bool {
-	for _, one := range a.Volumes {
-		for _, other := range b.Volumes {
+// mountsBeyond returns the mounts of a spec whose volumes an earlier one lacks.
+func mountsBeyond(spec, earlier *blixardv1.VMSpec) []*blixardv1.VolumeMount {
+	return slices.DeleteFunc(slices.Clone(spec.Volumes), func(mount *blixardv1.VolumeMount) bool {
+		return slices.ContainsFunc(earlier.Volumes, func(other *blixardv1.VolumeMount) bool { return other.Volume == mount.Volume })
+	})
+}
+
+// sharesWrittenVolume reports whether two lists of mounts have a volume that one of them writes.
+func sharesWrittenVolume(a, b []*blixardv1.VolumeMount) bool {
+	for _, one := range a {
+		for _, other := range b {
 			isOnlyRead := one.ReadOnly && other.ReadOnly
 			if one.Volume == other.Volume && !isOnlyRead {
 				return true
@@ -138,12 +152,96 @@ func (p *plan) withoutDisplaced(vms []*logv1.VM) []*logv1.VM {
 	return slices.DeleteFunc(slices.Clone(vms), func(vm *logv1.VM) bool { return slices.Contains(displaced, vm.Name) })
 }
 
-// deleteDisplaced deletes the VMs that the plan names for that, and waits until their names and addresses are free.
-func (r *run) deleteDisplaced(ctx context.Context) error {
-	for _, vm := range r.plan.deleted {
+// hostOfDeletedHolder returns the host of a VM that the restore deletes, and that holds a volume of a group, or "".
+// With the restored data on another host, that VM would have to be deleted first.
+func (p *plan) hostOfDeletedHolder(g *group) string {
+	for _, vm := range p.deleted {
+		if vm.Placement != nil && slices.ContainsFunc(p.state.HeldVolumes(vm), g.replaces) {
+			return vm.Placement.Node
+		}
+	}
+	return ""
+}
+
+// toDelete returns the VMs of a state that the restore has yet to delete.
+func (p *plan) toDelete(state *cluster.State) (vms []*logv1.VM) {
+	for _, planned := range p.deleted {
+		if vm := state.VMByUID(planned.Uid); vm != nil {
+			vms = append(vms, vm)
+		}
+	}
+	return vms
+}
+
+// toDeleteFirst returns the VMs that must be gone before the data are put in place, or the refusal that would follow
+// even then. The state has the populated volumes and the stopped VMs.
+//
+// A deletion can't be undone, so a VM whose name is not needed stays until afterwards, unless the cluster refuses that.
+func (p *plan) toDeleteFirst(state *cluster.State) ([]*logv1.VM, error) {
+	all := p.toDelete(state)
+	namesakes := slices.DeleteFunc(slices.Clone(all), func(vm *logv1.VM) bool {
+		return !slices.ContainsFunc(p.vms, func(restored *plannedVM) bool { return restored.op.Name == vm.Name })
+	})
+	if p.rehearseWithout(namesakes, state) == nil {
+		return namesakes, nil
+	}
+	return all, p.rehearseWithout(all, state)
+}
+
+// rehearseWithout puts the data in place in a fork of a state, after the deletion of some VMs.
+func (p *plan) rehearseWithout(deleted []*logv1.VM, state *cluster.State) error {
+	fork := state.Fork()
+	fork.AssumeDisplaced(nil, deleted)
+	for _, op := range p.operations() {
+		if _, err := applyToFork(fork, p.restoreCommand(op, p.req.Session)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// makeWay deletes the VMs that prevent the next step, unless that step would be refused anyway.
+func (r *run) makeWay(ctx context.Context) error {
+	if len(r.plan.deleted) == 0 {
+		return nil
+	}
+
+	view, err := r.Store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return err
+	}
+	vms, err := r.plan.toDeleteFirst(view)
+	if err != nil {
+		return err
+	}
+
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	return r.deleteVMs(context.WithoutCancel(ctx), vms, r.plan.req.Session)
+}
+
+// deleteRemaining deletes the displaced VMs that have stayed while the data were put in place. It needs no session,
+// because the caller may have left since.
+func (r *run) deleteRemaining(ctx context.Context) error {
+	if len(r.plan.deleted) == 0 {
+		return nil
+	}
+
+	view, err := r.Store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return err
+	}
+	const anySession = 0
+	return r.deleteVMs(ctx, r.plan.toDelete(view), anySession)
+}
+
+// deleteVMs deletes VMs unless a session has ended, and waits until their names and addresses are free.
+func (r *run) deleteVMs(ctx context.Context, vms []*logv1.VM, session uint64) error {
+	for _, vm := range vms {
 		r.setStep("deleting " + vm.Name)
 		op := &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: vm.Name, Uid: vm.Uid}}
-		if _, err := r.submit(ctx, &logv1.Command{IfSession: r.plan.req.Session, Op: op}); err != nil {
+		if _, err := r.submit(ctx, &logv1.Command{IfSession: session, Op: op}); err != nil {
 			return err
 		}
 		r.stopped = slices.DeleteFunc(r.stopped, func(stopped *logv1.VM) bool { return stopped.Uid == vm.Uid })

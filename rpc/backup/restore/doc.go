@@ -11,7 +11,8 @@
 //	files.go      returns and restores the files from which a project was deployed
 //
 // Only run.go changes the cluster, so most refusals come before any data are read. The staged volumes belong to
-// the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were.
+// the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were, except for
+// a displaced VM that had to be deleted just before the end.
 //
 // A restore has one of three modes:
 //

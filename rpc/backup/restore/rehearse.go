@@ -86,16 +86,18 @@ func checkMayStop(vms []*logv1.VM) error {
 // targetOfFork returns a target with a new session, whose commands change only a fork.
 func targetOfFork(fork *cluster.State) (target, error) {
 	to := target{
-		submit: func(cmd *logv1.Command) (*logv1.Response, error) {
-			resp := fork.Apply(fork.Revision()+1, fork.Meta().GetAppliedTerm(), cmd)
-			return resp, apierr.From(resp.Error)
-		},
-		seal: func(string, []byte) ([]byte, error) { return []byte("no host reads this value"), nil },
+		submit: func(cmd *logv1.Command) (*logv1.Response, error) { return applyToFork(fork, cmd) },
+		seal:   func(string, []byte) ([]byte, error) { return []byte("no host reads this value"), nil },
 	}
 
 	resp, err := to.submit(&logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{}}})
 	to.session = resp.GetSession().GetId()
 	return to, err
+}
+
+func applyToFork(fork *cluster.State, cmd *logv1.Command) (*logv1.Response, error) {
+	resp := fork.Apply(fork.Revision()+1, fork.Meta().GetAppliedTerm(), cmd)
+	return resp, apierr.From(resp.Error)
 }
 
 // stageAll stages the volumes of each group on the host that the rehearsal has chosen.
@@ -176,7 +178,8 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 		beside = users[0].Spec
 	}
 
-	if err := g.stageOnBestHost(fork, to, cmp.Or(tied, p.req.Node), beside); err != nil {
+	preferred := cmp.Or(g.hostWithKeptVolume(fork), p.hostOfDeletedHolder(g))
+	if err := g.stageOnBestHost(to, cmp.Or(tied, p.req.Node), preferred, beside); err != nil {
 		return p.withKeptVolumes(err)
 	}
 
@@ -190,10 +193,9 @@ func (p *plan) chooseHost(g *group, fork *cluster.State, to target) error {
 	return nil
 }
 
-// stageOnBestHost stages the volumes of a group on the wanted host, or on any if that is "".
-func (g *group) stageOnBestHost(fork *cluster.State, to target, wanted string, beside *blixardv1.VMSpec) error {
-	kept := g.hostWithKeptVolume(fork)
-	if wanted == "" && kept != "" && g.stage(to, kept, nil) == nil {
+// stageOnBestHost stages the volumes of a group on the wanted host, or else on the preferred one, or on any. Both may be "".
+func (g *group) stageOnBestHost(to target, wanted, preferred string, beside *blixardv1.VMSpec) error {
+	if wanted == "" && preferred != "" && g.stage(to, preferred, nil) == nil {
 		return nil
 	}
 

@@ -62,13 +62,17 @@ func (r *run) execute(ctx context.Context) error {
 	if err := r.stopVMs(ctx); err != nil {
 		return r.fail(steady, err, nothingReplaced)
 	}
-	if err := r.deleteDisplaced(steady); err != nil {
+	if err := r.makeWay(ctx); err != nil {
 		return r.fail(steady, err, nothingReplaced)
 	}
 	if outcome, err := r.putInPlace(steady); err != nil {
+		if outcome != nothingReplaced {
+			outcome += r.keepDisplacedDown()
+		}
 		return r.fail(steady, err, outcome)
 	}
 	r.stopped = r.plan.withoutDisplaced(r.stopped)
+	deletionErr := r.deleteRemaining(steady)
 	filesErr := r.restoreFiles(steady)
 
 	if r.plan.req.Isolated {
@@ -77,10 +81,24 @@ func (r *run) execute(ctx context.Context) error {
 	if down, err := r.startVMs(steady, r.plan.namesToStart(r.stopped)); err != nil {
 		return explain(steady, err, "all data were restored, but "+down+" did not start")
 	}
+	if deletionErr != nil {
+		return explain(steady, deletionErr, "all data were restored, but a stopped VM that the plan deletes may still exist")
+	}
 	if filesErr != nil {
 		return explain(steady, filesErr, "all data were restored, but not the cluster's copy of the project's files")
 	}
 	return nil
+}
+
+// keepDisplacedDown keeps a failed restore from starting a later version on restored data. The result continues its outcome.
+func (r *run) keepDisplacedDown() string {
+	others := r.plan.withoutDisplaced(r.stopped)
+	down := slices.DeleteFunc(r.stopped, func(vm *logv1.VM) bool { return slices.Contains(others, vm) })
+	r.stopped = others
+	if len(down) == 0 {
+		return ""
+	}
+	return ", and " + strings.Join(namesOfVMs(down), ", ") + " was not started again"
 }
 
 // fail starts the VMs that the restore has stopped, and returns its error.

@@ -56,6 +56,8 @@ func TestProjectIsRestoredAfterAnUpgrade(t *testing.T) {
 	for name, c := range map[string]struct {
 		before, after    vms
 		deleted, retired []string
+		// first are those of deleted that are gone before the data are put in place.
+		first []string
 	}{
 		"down, and up with another image": {before: separate, after: vms{"shop-db": app(2) + data, "shop-web": app(2) + port}},
 		"a mounted file has changed":      {before: vms{"shop-db": withFile("1")}, after: vms{"shop-db": withFile("2")}},
@@ -73,10 +75,10 @@ func TestProjectIsRestoredAfterAnUpgrade(t *testing.T) {
 		"the services join a pod":  {before: separate, after: pod, deleted: []string{"shop-pod"}},
 		"the services leave a pod": {before: pod, after: separate, deleted: []string{"shop-db", "shop-web"}},
 		"a volume goes to another service": {
-			before: separate, after: vms{"shop-db": app(1), "shop-web": app(1) + data}, deleted: []string{"shop-web"},
+			before: separate, after: vms{"shop-db": app(1), "shop-web": app(1) + data}, deleted: []string{"shop-web"}, first: []string{"shop-web"},
 		},
 		"a service has another kind of source": {
-			before: vms{"shop-db": withDisk}, after: vms{"shop-db": app(1)}, deleted: []string{"shop-db"},
+			before: vms{"shop-db": withDisk}, after: vms{"shop-db": app(1)}, deleted: []string{"shop-db"}, first: []string{"shop-db"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -100,7 +102,47 @@ func TestProjectIsRestoredAfterAnUpgrade(t *testing.T) {
 			if !slices.Equal(namesOfVMs(p.deleted), c.deleted) || !slices.Equal(namesOfVMs(p.retired), c.retired) {
 				t.Errorf("the plan deletes %q, and stops %q", namesOfVMs(p.deleted), namesOfVMs(p.retired))
 			}
+
+			first, err := p.toDeleteFirst(s.stateBeforeReplacement(p))
+			if err != nil || !slices.Equal(namesOfVMs(first), c.first) {
+				t.Errorf("the restore begins by deleting %q, with the error %v", namesOfVMs(first), err)
+			}
 		})
+	}
+}
+
+// stateBeforeReplacement returns the state in which a restore has read its data, and has stopped its VMs.
+func (s *scene) stateBeforeReplacement(p *plan) *cluster.State {
+	s.t.Helper()
+	fork := s.state.Fork()
+	to, err := targetOfFork(fork)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	if err := p.stageAll(to); err != nil {
+		s.t.Fatal(err)
+	}
+
+	p.req.Session = to.session
+	fork.AssumeDisplaced(p.vmsToStop(fork), nil)
+	fork.AssumeReadyFor(p.operations()[0], to.session)
+	return fork
+}
+
+func TestNoVMIsDeletedForARestoreThatHasBecomeOutdated(t *testing.T) {
+	s := newShopScene(t)
+	const data = `volumes { volume: "shop_data" disk: "data" mount_point: "/data" }`
+	const app = `image { reference: "app:1" size_bytes: 0x1000000 } `
+	s.deploy(map[string]string{"shop-db": app + data, "shop-web": app})
+	s.backUp("shop-db")
+	s.backUp("shop-web")
+	s.deploy(map[string]string{"shop-db": app, "shop-web": app + data})
+	p := s.wantPlan(`name: "shop"`, "shop-db@1", "shop-web@2", "shop_data@1")
+
+	s.do(`delete_vm { name: "shop-db" }`)
+	s.addVM("shop-db", app)
+	if _, err := p.toDeleteFirst(s.stateBeforeReplacement(p)); err == nil {
+		t.Error("shop-web is deleted, although shop-db is no longer the VM of the plan")
 	}
 }
 
@@ -120,4 +162,36 @@ func TestVMThatWasCreatedAgainGetsTheBackupWithItsVolumes(t *testing.T) {
 
 	newest.ProjectVolumes["shop_data"] = "a later volume"
 	s.wantPlan(`name: "shop"`, "shop-web@2")
+}
+
+func TestVMsThatShareAVolumeAreNoRivals(t *testing.T) {
+	const withData = `image { reference: "app:1" size_bytes: 0x1000000 } volumes { volume: "shop_data" disk: "data" mount_point: "/data" }`
+
+	t.Run("both had it at the backup", func(t *testing.T) {
+		s := newShopScene(t)
+		s.deploy(map[string]string{"shop-db": withData, "shop-web": withData})
+		s.backUp("shop-db")
+		s.backUp("shop-web")
+		s.wantNoRivals()
+	})
+
+	t.Run("a later one-off command has it", func(t *testing.T) {
+		s := newShopScene(t)
+		s.deploy(map[string]string{"shop-db": withData})
+		s.backUp("shop-db")
+		s.do(`project: "shop" tags { annotations { key: %q value: %q } } create_vm { name: "shop-run" stopped: true spec { %s } }`,
+			vmspec.RecordAnnotation, `{"oneOff":true}`, withData)
+		s.wantNoRivals()
+	})
+}
+
+func (s *scene) wantNoRivals() {
+	s.t.Helper()
+	p, err := s.tryPlan(`name: "shop"`)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	if len(p.deleted)+len(p.retired) > 0 {
+		s.t.Errorf("the plan deletes %q, and stops %q", namesOfVMs(p.deleted), namesOfVMs(p.retired))
+	}
 }

@@ -285,7 +285,7 @@ func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err
 	cause := failure.AsFailure(err)
 	interrupted := &failure.Failure{
 		Code: cause.Code,
-		What: "the restore was interrupted; the data are as before, unless 'blixard events' shows DataRestored",
+		What: "the restore was interrupted; 'blixard events' shows whether it has replaced data (DataRestored), or deleted a VM that its plan names",
 		Why:  cause.What,
 		Next: "run the command again; " + keptAdvice,
 	}

@@ -92,6 +92,18 @@ func TestFilesOfAProjectOutliveItsCluster(t *testing.T) {
 		old.Must("deploy", "-y", "--rollback", dir)
 		old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
 	}
+
+	// A failed deploy has its files only if it stays.
+	writeWorkers(t, dir, "bad", 1)
+	old.Fails(failure.ExitError, []string{"was rolled back"}, "deploy", "-y", dir)
+	old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
+	file := dir + "/web.blixard.yaml"
+	putFile(t, file, "update_config: {failure_action: pause}\n"+string(orPanic(os.ReadFile(file))))
+	old.Fails(failure.ExitError, []string{"--rollback"}, "deploy", "-y", dir)
+	old.expectOutput(`V: bad`, "backup", "files", "shop", "--deployed")
+	old.Must("deploy", "-y", "--rollback", dir)
+	old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
+
 	old.AwaitOutput("GetProjectFiles for shop", "events")
 	_, sheet := old.enableBackups()
 

@@ -388,3 +388,9 @@ func (r *Rollout) RollbackCommand() string {
 	}
 	return strings.Join(commands, " && ")
 }
+
+// KeepsNewVersion reports whether a rollout has failed, and has not returned its VMs to an earlier version.
+func (r *Rollout) KeepsNewVersion() bool {
+	isFirst := r.plan.last.Number == 0
+	return r.Failure != nil && (r.committed || len(r.left) > 0 || isFirst)
+}

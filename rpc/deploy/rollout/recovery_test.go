@@ -185,6 +185,9 @@ func TestVMWithDataRollsBackOnlyOnRequest(t *testing.T) {
 		if (len(rolledBack) == 1) != want || (r.RollbackCommand() == "") != want {
 			t.Errorf("%s: rolled back %q, and the command is %q", action, rolledBack, r.RollbackCommand())
 		}
+		if r.KeepsNewVersion() == want {
+			t.Errorf("%s: KeepsNewVersion is %t", action, want)
+		}
 	}
 }
 

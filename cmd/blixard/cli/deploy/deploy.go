@@ -216,7 +216,7 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 	}
 
 	if plan.OnlyMovesVolumes() && !c.DryRun {
-		if err := execute(ctx, cli, lock, plan); err != nil {
+		if err := execute(ctx, cli, lock, plan, rollout.New(plan)); err != nil {
 			return err
 		}
 
@@ -236,7 +236,11 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		}
 	}
 	if !c.DryRun {
-		if err := execute(ctx, cli, lock, plan); err != nil {
+		run := rollout.New(plan)
+		if err := execute(ctx, cli, lock, plan, run); err != nil {
+			if run.KeepsNewVersion() && !c.Rollback && !c.Down {
+				c.recordFiles(cli, src, lock)
+			}
 			return err
 		}
 		if plan.MovesDataToTrash() {

@@ -49,9 +49,8 @@ type progress struct {
 }
 
 // execute carries out a plan while the deploy holds the lock of its project. ctx ends with that lock.
-func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *rollout.Plan) error {
+func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *rollout.Plan, run *rollout.Rollout) error {
 	observer := &progress{cli: cli, plan: plan, line: cli.NewProgress()}
-	run := rollout.New(plan)
 	for _, change := range plan.Changes() {
 		for _, part := range append(change.Containers(), change) {
 			observer.width = max(observer.width, len(part.Name))

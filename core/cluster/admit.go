@@ -19,7 +19,7 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	vm.Deallocated = false
 
 	// While the VM was deallocated, other VMs may have taken its ports or volumes, or changed the number of copies.
-	if refusal := s.attachInterfaces(vm, caller); refusal != nil {
+	if refusal := s.attachInterfaces(vm, vm.Project, caller); refusal != nil {
 		return refusal
 	}
 	for _, hold := range vm.Volumes {

@@ -36,6 +36,7 @@ func (tx *tx) restoreSavedVM(restored *logv1.RestoredVM) *logv1.Response {
 		return refusal
 	}
 
+	tx.restoredProject = restored.Project
 	if restored.Uid == "" {
 		refusal = tx.createSavedVM(restored, saved)
 	} else {

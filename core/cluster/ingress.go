@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"cmp"
+
 	"github.com/blixard/blixard/core/network"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -18,6 +20,11 @@ func (s *State) Ingress() *logv1.VM {
 
 // Claims is network.Index.Claims.
 func (s *State) Claims(domains ...string) []network.Claim { return s.addresses.Claims(domains...) }
+
+// projectAfter returns the project that a VM has after this entry. A VM joins its project only after all checks.
+func (tx *tx) projectAfter(vm *logv1.VM) string {
+	return cmp.Or(vm.Project, tx.cmd.Project, tx.restoredProject)
+}
 
 // IngressAddresses returns the floating addresses that follow the ingress, and have a host.
 func (s *State) IngressAddresses() (list []string) {

@@ -43,3 +43,27 @@ func TestEditorGetsNoDomainAndCannotBeTheIngress(t *testing.T) {
 		t.Error("an editor may create the ingress")
 	}
 }
+
+func TestOnlyOneProjectSharesANameByPaths(t *testing.T) {
+	s := newScene(t, "ant")
+	in := func(project string, cmd *logv1.Command) *logv1.Command {
+		cmd.Project = project
+		return cmd
+	}
+	wantRefused := func(cmd *logv1.Command, reason *text.Template, args ...any) {
+		t.Helper()
+		s.refuseField(cmd, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "spec.domains[0]", reason, args...)
+	}
+
+	s.accept(createCmd("web", siteSpec("", "shop.org", "shop.org/static")))
+	wantRefused(createCmd("api", siteSpec("", "shop.org/api")), text.DomainOfOtherProject, "shop.org/api", "web", "shop.org")
+
+	// The VM joins the project with the same spec.
+	s.accept(in("shop", updateCmd("web", siteSpec("", "shop.org", "shop.org/static"))))
+	s.accept(in("shop", createCmd("api", siteSpec("", "shop.org/api"))))
+	wantRefused(in("shop", createCmd("second", siteSpec("", "http://shop.org:81/API/"))), text.DomainIsClaimed, "shop.org/api", "api")
+	wantRefused(in("blog", createCmd("blog", siteSpec("", "shop.org/blog"))), text.DomainOfOtherProject, "shop.org/blog", "web", "shop.org")
+
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	wantRefused(in("blog", createCmd("blog", siteSpec("", "shop.org"))), text.DomainOfOtherProject, "shop.org", "api", "shop.org/api")
+}

@@ -126,7 +126,7 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
 // must store the modified vm.
-func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
+func (s *State) attachInterfaces(vm *logv1.VM, project string, caller *logv1.Credential) *logv1.Response {
 	// Each new spec and each start of a stopped VM passes here.
 	if refusal := s.checkTrialAllows(vm); refusal != nil {
 		return refusal
@@ -156,7 +156,7 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 	if err := s.addresses.CheckPorts(vm, stored, rules); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if err := s.addresses.CheckDomains(vm); err != nil {
+	if err := s.addresses.CheckDomains(vm, project); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil

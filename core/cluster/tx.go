@@ -24,6 +24,8 @@ type tx struct {
 	// subjectVM is the VM that the entry creates. Events take its uid from here while it is
 	// not in the state.
 	subjectVM *logv1.VM
+	// restoredProject is the project of the VM that is being restored from a backup.
+	restoredProject string
 	// holdersChanged is set if a floating address may have to move.
 	holdersChanged bool
 	// The names of the records that repairCopies must look at.

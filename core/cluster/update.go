@@ -547,7 +547,7 @@ func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 
 // claimResources gives an updated VM the addresses and the volumes of its spec, or returns a refusal.
 func (tx *tx) claimResources(vm *logv1.VM, created []*logv1.ClusterVolume) *logv1.Response {
-	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
+	if resp := tx.attachInterfaces(vm, tx.projectAfter(vm), tx.cmd.Credential); resp != nil {
 		return resp
 	}
 	if resp := tx.holdVolumes(vm, created...); resp != nil {

@@ -48,7 +48,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	// These steps change only vm, and store nothing. So a refusal leaves the state as it is.
 	vm := tx.newVMRecord(op, spec, from)
 	vm.WrittenSpec = op.Spec
-	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
+	if resp := tx.attachInterfaces(vm, tx.projectAfter(vm), tx.cmd.Credential); resp != nil {
 		return resp
 	}
 	vm.SpecRevision = tx.index

@@ -15,26 +15,34 @@ import (
 
 // A domain has no record. It belongs to the service, or else to the VM, whose newest spec has it. Unlike a port, it stays
 // with a stopped VM, because its visitors must not reach another program.
+//
+// The paths of one name may have several owners, but only within one project. Browsers treat a name as one origin, so the
+// program at one path can read the cookies and the pages of all others.
 
 // Claim is a domain of a VM, or of a container of a pod.
 type Claim struct {
 	Domain bootspec.Domain
-	// Claimant is VM or VM/CONTAINER. Service may be empty.
-	Claimant, Service string
+	// Claimant is VM or VM/CONTAINER. Service and Project may be empty.
+	Claimant, Service, Project string
 }
 
 // Owner returns the service, or else the VM or container.
 func (c Claim) Owner() string { return cmp.Or(c.Service, c.Claimant) }
 
 // key returns the key in Index.claims.
-func (c Claim) key() string { return c.Domain.Name + " " + c.Claimant }
+func (c Claim) key() string { return c.Domain.Name + " " + c.Domain.Path + " " + c.Claimant }
 
 func (c Claim) conflictsWith(other Claim) bool {
 	sameService := c.Service != "" && c.Service == other.Service
-	return c.Domain.Name == other.Domain.Name && !sameService
+	if c.Domain.Name != other.Domain.Name || c.Claimant == other.Claimant || sameService {
+		return false
+	}
+
+	sameProject := c.Project != "" && c.Project == other.Project
+	return c.Domain.Path == other.Domain.Path || !sameProject
 }
 
-// Claims returns the claims of some domains in their order, or without arguments those of all domains, sorted.
+// Claims returns the claims of some names in their order, or without arguments those of all names, sorted.
 func (x *Index) Claims(domains ...string) (list []Claim) {
 	if len(domains) == 0 {
 		return x.claims.Values()
@@ -61,7 +69,7 @@ func claimants(vm *logv1.VM) []*logv1.VM {
 func claimsOf(containers ...*logv1.VM) (list []Claim) {
 	for _, container := range containers {
 		for _, domain := range bootspec.Domains(container.Spec) {
-			list = append(list, Claim{Domain: domain, Claimant: container.Name, Service: container.Spec.Service})
+			list = append(list, Claim{Domain: domain, Claimant: container.Name, Service: container.Spec.Service, Project: container.Project})
 		}
 	}
 	return list
@@ -76,9 +84,10 @@ func (x *Index) updateClaims(old, now *logv1.VM) {
 	}
 }
 
-// CheckDomains returns an error if a VM with its attachments can't have the domains of its spec.
-func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
-	others := map[string]Claim{} // of the earlier containers of a pod
+// CheckDomains returns an error if a VM with its attachments can't have the domains of its spec. project is the one
+// that the VM has after this entry of the log.
+func (x *Index) CheckDomains(vm *logv1.VM, project string) *logv1.Error {
+	var earlier []Claim // of the earlier containers of a pod
 	for _, container := range claimants(vm) {
 		_, containerName := bootspec.SplitName(container.Name)
 		current := head(container.Attachments, len(container.Spec.NetworkInterfaces()))
@@ -89,27 +98,38 @@ func (x *Index) CheckDomains(vm *logv1.VM) *logv1.Error {
 				return text.FailedPrecondition(field, text.DomainNeedsNetwork, container.Name)
 			}
 
-			name := claim.Domain.Name
-			other := cmp.Or(others[name], x.claimOfOtherVM(name, vm.Name))
-			if claim.conflictsWith(other) {
-				mark.Reach("domains: a second owner claims a domain")
-				mark.ReachIf(claim.Service == "" && other.Service == "", "domains: two VMs without a service claim one domain")
-				return text.FailedPrecondition(field, text.DomainIsClaimed, name, other.Owner())
+			claim.Project = project
+			others := append(x.claimsOfOtherVMs(claim.Domain.Name, vm.Name), earlier...)
+			if err := checkClaim(field, claim, others); err != nil {
+				return err
 			}
-			others[name] = claim
+			earlier = append(earlier, claim)
 		}
 	}
 	return nil
 }
 
-// claimOfOtherVM returns any claim of a domain except those of one VM, or the zero value.
-func (x *Index) claimOfOtherVM(domain, vm string) Claim {
-	for _, claim := range x.Claims(domain) {
-		if claimant, _ := bootspec.SplitName(claim.Claimant); claimant != vm {
-			return claim
+func checkClaim(field string, claim Claim, others []Claim) *logv1.Error {
+	for _, other := range others {
+		if claim.conflictsWith(other) && claim.Domain.Path == other.Domain.Path {
+			mark.Reach("domains: a second owner claims a domain")
+			mark.ReachIf(claim.Service == "" && other.Service == "", "domains: two VMs without a service claim one domain")
+			return text.FailedPrecondition(field, text.DomainIsClaimed, claim.Domain.Route(), other.Owner())
 		}
 	}
-	return Claim{}
+
+	if i := slices.IndexFunc(others, claim.conflictsWith); i >= 0 {
+		return text.FailedPrecondition(field, text.DomainOfOtherProject, claim.Domain.Route(), others[i].Owner(), others[i].Domain.Route())
+	}
+	return nil
+}
+
+// claimsOfOtherVMs returns the claims of a name, except those of one VM.
+func (x *Index) claimsOfOtherVMs(name, vm string) []Claim {
+	return slices.DeleteFunc(x.Claims(name), func(claim Claim) bool {
+		claimant, _ := bootspec.SplitName(claim.Claimant)
+		return claimant == vm
+	})
 }
 
 // domainRows returns Endpoint.domains.

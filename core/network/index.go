@@ -107,6 +107,8 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 	}
 	if specChanged || publishingChanged {
 		x.updatePorts(old, now)
+	}
+	if specChanged || publishingChanged || old.GetProject() != now.GetProject() {
 		x.updateClaims(old, now)
 	}
 }

@@ -4,7 +4,11 @@ package text
 var (
 	DomainInvalid = define("DomainInvalid",
 		"%[1]q is not a domain",
-		"write NAME or NAME:PORT, such as shop.example.org:8000, without https:// or a path; write other letters than a to z in Punycode")
+		"write [http://]NAME[:PORT][/PATH], such as shop.example.org:8000/api, without https://; write other letters than a to z in Punycode")
+	DomainPathInvalid = define("DomainPathInvalid",
+		"the path of the domain %[1]q is not valid",
+		"write a prefix such as shop.example.org:8000/api, after the port and without '*'; a path has letters, digits and '-._/', "+
+			"at most 60 if each of '._/' counts twice, and its name has at most 100")
 	DomainRepeated  = define("DomainRepeated", "the domain %[1]s is listed twice", "remove one of them")
 	DomainNeedsPort = define("DomainNeedsPort",
 		"the domain %[1]s has no port, and the VM has several: %[2]s",
@@ -13,6 +17,9 @@ var (
 	DomainIsClaimed  = define("DomainIsClaimed",
 		"the domain %[1]s already belongs to %[2]s",
 		"use another name, or first remove the domain there; 'blixard ingress status' lists all domains")
+	DomainOfOtherProject = define("DomainOfOtherProject",
+		"%[1]s can't be added, because %[2]s has %[3]s, and only the services and VMs of one project can share a name",
+		"use another name, or deploy both in one project; 'blixard ingress status' lists all domains")
 	DottedNameNeedsAdmin = define("DottedNameNeedsAdmin",
 		"only admins may give a VM the name %[1]q, because a name with a dot can replace a host of the internet for all VMs of the network %[2]s",
 		"use a name without a dot, or ask an admin")

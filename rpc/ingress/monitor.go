@@ -86,7 +86,7 @@ func (m *Monitor) Certificates() map[string]*blixardv1.DomainStatus {
 func (m *Monitor) poll(ctx context.Context, view *cluster.State) {
 	var domains []*blixardv1.Domain
 	if view.Ingress() != nil {
-		domains = domainsOf(view, nil)
+		domains = namesWithCertificates(view)
 		_ = m.inspect(ctx, view, domains, true) // an ingress that is down has an alert of its own
 	}
 
@@ -128,12 +128,33 @@ func (m *Monitor) inspect(ctx context.Context, view *cluster.State, domains []*b
 	return nil
 }
 
-// domainsOf returns the domains with some names, or all for none. They have no statuses yet.
-func domainsOf(view *cluster.State, names []string) (domains []*blixardv1.Domain) {
-	var domain *blixardv1.Domain
+// namesWithCertificates returns each name that is served with HTTPS once, without its paths.
+func namesWithCertificates(view *cluster.State) (domains []*blixardv1.Domain) {
+	var previous string
+	for _, claim := range view.Claims() {
+		if !claim.Domain.Plain && claim.Domain.Name != previous {
+			previous = claim.Domain.Name
+			domains = append(domains, &blixardv1.Domain{Name: claim.Domain.Name})
+		}
+	}
+	return domains
+}
+
+// domainsOf returns the domains that share a host name with some others, or all for none. They have no statuses yet.
+func domainsOf(view *cluster.State, addresses []string) (domains []*blixardv1.Domain) {
+	var names []string
+	for _, address := range addresses {
+		domain, _ := bootspec.ParseDomain(address)
+		names = append(names, domain.Name)
+	}
+
+	byAddress := map[string]*blixardv1.Domain{}
 	for _, claim := range view.Claims(slices.Compact(slices.Sorted(slices.Values(names)))...) {
-		if domain.GetName() != claim.Domain.Name {
-			domain = &blixardv1.Domain{Name: claim.Domain.Name, Owner: claim.Owner(), Port: uint32(claim.Domain.Port)}
+		address := claim.Domain.Address()
+		domain := byAddress[address]
+		if domain == nil {
+			domain = &blixardv1.Domain{Name: address, Owner: claim.Owner(), Port: uint32(claim.Domain.Port)}
+			byAddress[address] = domain
 			domains = append(domains, domain)
 		}
 

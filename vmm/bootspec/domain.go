@@ -24,26 +24,69 @@ const (
 	HTTPSPort = 443
 )
 
+// plainPrefix begins a domain that is served without TLS.
+const plainPrefix = "http://"
+
 // Domain is an entry of VMSpec.domains.
 type Domain struct {
 	// Name is in lower case, and may begin with "*.".
 	Name string
 	// Port is the guest's TCP port, or 0 for the default.
 	Port uint16
+	// Path is empty for the whole name. Otherwise it is in lower case, and has a slash at its beginning but not at its end.
+	Path string
+	// Plain is set if the ingress serves the domain with HTTP, in place of a redirect and a certificate.
+	Plain bool
 }
 
-// ParseDomain splits NAME[:PORT], and reports whether the port is absent or valid. The name is not checked.
-func ParseDomain(text string) (_ Domain, ok bool) {
-	name, digits, hasPort := strings.Cut(strings.ToLower(text), ":")
-	if !hasPort {
-		return Domain{Name: name}, true
+// ParseDomain splits [http://]NAME[:PORT][/PATH], and reports whether the port is absent or valid. The name and the path
+// are not checked.
+func ParseDomain(text string) (domain Domain, ok bool) {
+	text, domain.Plain = strings.CutPrefix(strings.ToLower(text), plainPrefix)
+	if slash := strings.IndexByte(text, '/'); slash >= 0 {
+		domain.Path = strings.TrimSuffix(text[slash:], "/")
+		text = text[:slash]
 	}
+
+	name, digits, hasPort := strings.Cut(text, ":")
+	domain.Name = name
+	if !hasPort {
+		return domain, true
+	}
+
 	port, err := strconv.ParseUint(digits, 10, 16)
-	return Domain{Name: name, Port: uint16(port)}, err == nil && port != 0
+	domain.Port = uint16(port)
+	return domain, err == nil && port != 0
 }
 
-// String returns NAME:PORT.
-func (d Domain) String() string { return d.Name + ":" + strconv.Itoa(int(d.Port)) }
+// String is the inverse of ParseDomain.
+func (d Domain) String() string {
+	text := d.Name
+	if d.Plain {
+		text = plainPrefix + text
+	}
+	if d.Port != 0 {
+		text += ":" + strconv.Itoa(int(d.Port))
+	}
+	return text + d.Path
+}
+
+// Route returns NAME[/PATH], which has one owner.
+func (d Domain) Route() string { return d.Name + d.Path }
+
+// Address returns [http://]NAME[/PATH], which identifies a domain in the API of the ingress.
+func (d Domain) Address() string {
+	d.Port = 0
+	return d.String()
+}
+
+// URL returns what a visitor enters.
+func (d Domain) URL() string {
+	if d.Plain {
+		return d.Address()
+	}
+	return "https://" + d.Route()
+}
 
 // IsWildcard reports whether the name of a domain stands for all names with another first label.
 func IsWildcard(name string) bool { return strings.HasPrefix(name, "*.") }

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/network/caddy"
 )
 
@@ -20,8 +19,8 @@ func (h *Host) InspectDomains(ctx context.Context, uid string, names []string, c
 	}
 
 	guest := caddy.Guest{
-		Dial: func(ctx context.Context) (net.Conn, error) {
-			return h.dialGuest(ctx, "tcp", netip.AddrPortFrom(address, bootspec.HTTPSPort).String())
+		Dial: func(ctx context.Context, port uint16) (net.Conn, error) {
+			return h.dialGuest(ctx, "tcp", netip.AddrPortFrom(address, port).String())
 		},
 		ReadLog: func() []byte { return h.readLogTail(ctx, uid) },
 	}

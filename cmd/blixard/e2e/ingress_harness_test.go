@@ -216,6 +216,8 @@ type testCA struct {
 	log   string
 	// validatesLate is set when the CA first looks up late.example.org.
 	validatesLate atomic.Bool
+	// isSwitched makes moved.example.org lead to the cluster.
+	isSwitched atomic.Bool
 }
 
 func (ca *testCA) count(text string) int {
@@ -266,7 +268,7 @@ func (p pebble) start(t testing.TB, machine *netnstest.Namespace) string {
 	return machine.Run("curl -sfk --noproxy '*' --retry 120 --retry-delay 1 --retry-connrefused https://%s/roots/0", p.management) + "\n"
 }
 
-// publicDNS leads all names to the cluster, except two.
+// publicDNS leads all names to the cluster, except a few.
 func (s *sites) publicDNS(ca *testCA) dns.HandlerFunc {
 	return func(w dns.ResponseWriter, request *dns.Msg) {
 		question := request.Question[0]
@@ -276,6 +278,10 @@ func (s *sites) publicDNS(ca *testCA) dns.HandlerFunc {
 			address = ""
 		case "closed.example.org.":
 			address = netnstest.Address(overlayClient)
+		case "moved.example.org.":
+			if !ca.isSwitched.Load() {
+				address = netnstest.Address(overlayClient)
+			}
 		case "late.example.org.":
 			if isFirst := !ca.validatesLate.Swap(true); isFirst {
 				return // the order can't end before the test has reacted

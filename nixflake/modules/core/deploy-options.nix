@@ -88,7 +88,7 @@ in
   interfaces = optional (types.listOf interface) ''
     Networks of the cluster and published ports: `[ { ports = [ { hostPort = 80; guestPort = 80; } ]; } ]`.
   '';
-  domains = optional (types.listOf types.str) "Public names at which the ingress serves the VM with HTTPS, as NAME or NAME:PORT.";
+  domains = optional (types.listOf types.str) "Public names at which the ingress serves the VM with HTTPS, as NAME[:PORT][/PATH], or with HTTP after http://.";
   secrets = optional (types.listOf secret) ''
     Secrets of the cluster: `[ { secret = "smtp"; mode = "0400"; } ]`.
   '';

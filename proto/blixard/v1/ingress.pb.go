@@ -24,7 +24,7 @@ const (
 
 type GetIngressRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only the domains with these names (default: all).
+	// Only the domains with the host names of these (default: all).
 	Domains       []string `protobuf:"bytes,1,rep,name=domains,proto3" json:"domains,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -149,7 +149,7 @@ func (x *Ingress) GetDomains() []*Domain {
 	return nil
 }
 
-// Domain is an entry of VMSpec.domains, for all replicas that have it.
+// Domain is an entry of VMSpec.domains, for all replicas that have it. Its name is that entry without the port.
 type Domain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`

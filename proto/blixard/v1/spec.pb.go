@@ -729,9 +729,9 @@ type VMSpec struct {
 	// Makes the VM a replica of a service: NAME, or PROJECT/NAME. NAME and the VM's aliases have one address
 	// in each of its networks. That address and the published ports lead to the healthy replicas.
 	Service string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
-	// Public names whose HTTPS requests the ingress passes to the VM as HTTP, at most 64. Each is NAME or NAME:PORT, and NAME may
-	// begin with "*.". The default port is the only published or exposed one, or 80 if there is none. A name belongs to
-	// one service or VM. Only admins may set them. A change needs no restart.
+	// Public names whose HTTPS requests the ingress passes to the VM as HTTP, at most 64. Each is NAME[:PORT][/PATH], and NAME may
+	// begin with "*.". After `http://`, it is served without TLS. The default port is the only published or exposed one, or 80 if there is none.
+	// A name belongs to one project, and each of its paths to one service or VM. Only admins may set them. A change needs no restart.
 	Domains []string `protobuf:"bytes,810,rep,name=domains,proto3" json:"domains,omitempty"`
 	// When the VM and the volumes that it writes are backed up: off, hourly, daily, weekly, a time such as 03:00 or
 	// sun 03:00, or an interval such as every 6h (default: the cluster's schedule). A change needs no restart.

@@ -103,7 +103,7 @@ var ExtensionHelp = map[string]struct{ Example, Description string }{
 	"copies":         {"3", "The number of hosts that keep the data, 1 to 3 (default on three or more machines: 2 for a service with a volume)."},
 	"cpu_model":      {"EPYC-v3,+ibpb", "QEMU's CPU model, for live moves between hosts with different CPUs (default: the host's CPU)."},
 	"default_memory": {"256m-4g", "The memory reservation and limit of the services that set none (default 128m-2g)."},
-	"domains":        {"[shop.example.com]", "Public names at which the ingress serves the service with HTTPS. Write NAME:PORT if it has several ports."},
+	"domains":        {"[shop.example.com]", "Public names at which the ingress serves the service with HTTPS, as NAME[:PORT][/PATH]. With http:// before it, a name is plain HTTP."},
 	"hypervisor":     {"qemu", "qemu, cloud-hypervisor or firecracker (default: one on the host that can run the VM)."},
 	"kernel_version": {"6.1.0-18-amd64", "Pin the service to a version of 'blixard kernel list' (default: each restart takes the current kernel)."},
 	"live": {"[/media]", "Mounts of local paths, by their targets, that are shared with the host instead of copied. " +

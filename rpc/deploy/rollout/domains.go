@@ -16,8 +16,14 @@ func (p *Plan) checkDomainMoves() error {
 		}
 	}
 
+	wanted := map[string]string{} // the title of a service, by domain
 	for _, service := range p.Services() {
 		for _, domain := range vmspec.DomainNames(service.Spec) {
+			if other := wanted[domain]; other != "" && other != service.title() {
+				return refuse("give one of them a path of its own, as in shop.example.org/api", "%s and %s both have the domain %s", other, service.title(), domain)
+			}
+			wanted[domain] = service.title()
+
 			if owner := owners[domain]; owner != "" && owner != service.Name {
 				return refuse("deploy once without the domain, and then add it; --prune deletes a service that is no longer in the source",
 					"%s can't get the domain %s while %s has it", service.title(), domain, owner)

@@ -15,21 +15,21 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
 	probeTimeout = 10 * time.Second
 	maxProbes    = 64 // at once
-	// maxAge is how long a result is kept. Let's Encrypt allows five failed validations of a name in an hour.
+	// maxAge is how long the result for a certificate is kept. Each probe may cause a renewal, whose failures the CA counts.
 	maxAge         = time.Hour
 	maxHeaderBytes = 1 << 20
 )
 
 // Guest is a running ingress. Nothing that it sends is trusted.
 type Guest struct {
-	// Dial connects to its port 443.
-	Dial func(context.Context) (net.Conn, error)
+	// Dial connects to one of its TCP ports.
+	Dial func(ctx context.Context, port uint16) (net.Conn, error)
 	// ReadLog returns the end of its log, or nothing.
 	ReadLog func() []byte
 }
@@ -53,8 +53,8 @@ type probe struct {
 	requestErr  error
 }
 
-// Inspect returns the statuses of domains within 10 s, except those that it could not probe. It returns an error if the
-// guest accepts no connection. With cached, it sends no HTTP request, and results may be an hour old.
+// Inspect returns the statuses of domains within 10 s, except those that it could not probe. A name is [http://]NAME[/PATH].
+// Inspect returns an error if the guest accepts no connection. With cached, it sends no HTTP request, and results may be an hour old.
 func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, cached bool) (map[string]*blixardv1.DomainStatus, error) {
 	if len(names) == 0 && !cached {
 		return nil, guest.checkListens(ctx)
@@ -76,8 +76,11 @@ func (in *Inspector) Inspect(ctx context.Context, guest Guest, names []string, c
 		}
 
 		name := due[i]
-		status := statusOf(name, v.certificate, readOrders()[name], time.Now())
-		in.remember(name, status)
+		status := &blixardv1.DomainStatus{}
+		if domain, _ := bootspec.ParseDomain(name); !domain.Plain {
+			status = statusOf(domain.Name, v.certificate, readOrders()[domain.Name], time.Now())
+			in.remember(domain.Name, status)
+		}
 		if v.requestErr != nil && status.Reason == "" {
 			status = withoutAnswer(name, status, v.requestErr)
 		}
@@ -95,15 +98,15 @@ func (g Guest) checkListens(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	conn, err := g.connect(ctx)
+	conn, err := g.connect(ctx, bootspec.HTTPSPort)
 	if err != nil {
 		return err
 	}
 	return conn.Close()
 }
 
-func (g Guest) connect(ctx context.Context) (net.Conn, error) {
-	conn, err := g.Dial(ctx)
+func (g Guest) connect(ctx context.Context, port uint16) (net.Conn, error) {
+	conn, err := g.Dial(ctx, port)
 	if err != nil {
 		return nil, fmt.Errorf("the ingress accepts no connection: %w", err)
 	}
@@ -140,12 +143,9 @@ func (in *Inspector) recall(names []string, readOrders func() map[string]string)
 
 func (in *Inspector) remember(name string, status *blixardv1.DomainStatus) {
 	const probesInLifetime = 20
-	age := maxAge
-	switch {
-	case status.ExpireTime != nil:
-		age = min(age, status.ExpireTime.AsTime().Sub(status.StartTime.AsTime())/probesInLifetime)
-	case status.Reason == string(vocab.DomainOrdering):
-		age = time.Minute
+	age := time.Minute // the name server limits first orders, and a probe makes it look for a switch of the DNS
+	if status.ExpireTime != nil {
+		age = min(maxAge, status.ExpireTime.AsTime().Sub(status.StartTime.AsTime())/probesInLifetime)
 	}
 
 	in.mu.Lock()
@@ -166,7 +166,7 @@ func (g Guest) probeAll(ctx context.Context, names []string, withRequest bool) [
 	for i, name := range names {
 		slots <- struct{}{}
 		all.Go(func() {
-			probes[i] = g.probe(ctx, strings.Replace(name, "*", "blixard-probe", 1), withRequest)
+			probes[i] = g.probe(ctx, name, withRequest)
 			<-slots
 		})
 	}
@@ -174,14 +174,25 @@ func (g Guest) probeAll(ctx context.Context, names []string, withRequest bool) [
 	return probes
 }
 
-func (g Guest) probe(ctx context.Context, host string, withRequest bool) (v probe) {
-	plain, err := g.connect(ctx)
+func (g Guest) probe(ctx context.Context, name string, withRequest bool) (v probe) {
+	domain, _ := bootspec.ParseDomain(name)
+	host := strings.Replace(domain.Name, "*", "blixard-probe", 1)
+	port := uint16(bootspec.HTTPSPort)
+	if domain.Plain {
+		port = bootspec.HTTPPort
+	}
+
+	plain, err := g.connect(ctx, port)
 	if err != nil {
 		return probe{dialErr: err}
 	}
 	defer plain.Close()
 	deadline, _ := ctx.Deadline()
 	_ = plain.SetDeadline(deadline)
+
+	if domain.Plain {
+		return probe{requestErr: requestRoot(plain, host, domain.Path)}
+	}
 
 	// The certificate is only described, and this host may lack the root of its CA.
 	conn := tls.Client(plain, &tls.Config{ServerName: host, InsecureSkipVerify: true})
@@ -193,14 +204,14 @@ func (g Guest) probe(ctx context.Context, host string, withRequest bool) (v prob
 	}
 
 	if withRequest {
-		v.requestErr = requestRoot(conn, host)
+		v.requestErr = requestRoot(conn, host, domain.Path)
 	}
 	return v
 }
 
 // requestRoot returns nil if the program of a site answers, even with an error of its own.
-func requestRoot(conn net.Conn, host string) error {
-	_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: blixard\r\nConnection: close\r\n\r\n", host) // the read fails too
+func requestRoot(conn net.Conn, host, path string) error {
+	_, _ = fmt.Fprintf(conn, "GET %s/ HTTP/1.1\r\nHost: %s\r\nUser-Agent: blixard\r\nConnection: close\r\n\r\n", path, host) // the read fails too
 	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxHeaderBytes)), &http.Request{Method: http.MethodHead})
 	if err != nil {
 		return fmt.Errorf("no response within %s", probeTimeout)

@@ -11,11 +11,13 @@ package caddy
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"crypto/x509"
 	_ "embed" // for the files below
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"regexp"
 	"strings"
 	"text/template"
@@ -54,6 +56,10 @@ type Settings struct {
 	CARoot string `json:"caRoot,omitempty"`
 	// Certificates are the names of secrets, each with a chain and its key in PEM.
 	Certificates []string `json:"certificates,omitempty"`
+	// Secrets are the names of secrets for the lines below. Each is the file /run/secrets/NAME.
+	Secrets []string `json:"secrets,omitempty"`
+	// TrustedProxies are the clients whose X-Forwarded-* headers are passed on.
+	TrustedProxies []netip.Prefix `json:"trustedProxies,omitempty"`
 	// These are lines of a Caddyfile: for the block of all HTTPS sites, and for that of the global options.
 	SiteConfig   string `json:"siteConfig,omitempty"`
 	GlobalConfig string `json:"globalConfig,omitempty"`
@@ -143,12 +149,44 @@ func (s Settings) guest(mode string) *blixardv1.VMSpec {
 	for _, secret := range s.Certificates {
 		spec.Secrets = append(spec.Secrets, &blixardv1.SecretMount{Secret: secret, Path: "certificates/" + secret + ".pem"})
 	}
+	for _, secret := range s.Secrets {
+		spec.Secrets = append(spec.Secrets, &blixardv1.SecretMount{Secret: secret})
+	}
 	return spec
 }
 
+// noRetries is an address at which nothing listens.
+const noRetries = "127.0.0.1:1"
+
+// templateData has the values of the Caddyfile. Package dns explains the ports and the digests.
+type templateData struct {
+	Settings
+	Proxies, NoRetries string
+	CADigest, Digest   string
+	PathPorts          map[string]int
+}
+
+func digest(value any) string {
+	encoded, _ := json.Marshal(value) // can't fail for strings and numbers
+	return fmt.Sprintf("%.4x", sha256.Sum256(encoded))
+}
+
 func (s Settings) caddyfile() string {
+	var proxies []string
+	for _, proxy := range s.TrustedProxies {
+		proxies = append(proxies, proxy.String())
+	}
+	data := templateData{
+		Settings:  s,
+		Proxies:   cmp.Or(strings.Join(proxies, " "), "0.0.0.0/32"),
+		NoRetries: noRetries,
+		CADigest:  digest(s.CA),
+		Digest:    digest(s),
+		PathPorts: map[string]int{"_https": 9001, "_http": 9002},
+	}
+
 	var text strings.Builder
-	if err := template.Must(template.New("Caddyfile").Parse(caddyfile)).Execute(&text, s); err != nil {
+	if err := template.Must(template.New("Caddyfile").Parse(caddyfile)).Execute(&text, data); err != nil {
 		panic(err) // the template is a constant
 	}
 	return text.String()

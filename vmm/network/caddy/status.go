@@ -18,7 +18,11 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-const seeLog = "see 'blixard logs --project " + bootspec.IngressProject + "'"
+const (
+	seeLog = "see 'blixard logs --project " + bootspec.IngressProject + "'"
+	// nextOrder describes the limit in package dns.
+	nextOrder = "the ingress orders again within 20 minutes, and sooner after a change of the name's addresses"
+)
 
 // statusOf describes the certificate of a domain, which may be nil. failure is the error of its last order, or empty.
 func statusOf(name string, certificate *x509.Certificate, failure string, now time.Time) *blixardv1.DomainStatus {
@@ -30,11 +34,12 @@ func statusOf(name string, certificate *x509.Certificate, failure string, now ti
 		return status
 	}
 
-	status := problem(vocab.DomainOrdering, "its order has not ended yet", "wait a minute, or "+seeLog)
+	status := problem(vocab.DomainOrdering, "its order has not ended yet", "wait a minute, or "+seeLog+"; after a failure, "+nextOrder)
 	if bootspec.IsWildcard(name) {
 		status = problem(vocab.DomainWildcard, "the ingress orders none for a wildcard", "bring your own: 'blixard ingress enable --certificate SECRET'")
 	} else if failure != "" {
 		status = explainFailure(failure)
+		status.Advice += "; " + nextOrder
 	}
 	status.Message = name + " has no certificate: " + status.Message
 	return status
@@ -64,8 +69,15 @@ func judgeExpiry(name string, certificate *x509.Certificate, failure string, now
 // problemType finds the type and the detail of an error of the CA (RFC 8555, section 6.7).
 var problemType = regexp.MustCompile(`urn:ietf:params:acme:error:(\w+)[ -]*(.*)`)
 
+// dnsChallengeError matches if Caddy could not create the TXT record, or could not see it.
+var dnsChallengeError = regexp.MustCompile(`presenting for challenge|DNS01Solver`)
+
 func explainFailure(failure string) *blixardv1.DomainStatus {
 	match := problemType.FindStringSubmatch(failure)
+	if match == nil && dnsChallengeError.MatchString(failure) {
+		return problem(vocab.DomainRefused, "the DNS challenge has failed ("+excerpt(failure)+")",
+			"check the provider and its secret in the lines of 'blixard ingress enable --global-config'")
+	}
 	if match == nil {
 		return problem(vocab.DomainCAUnreachable, "the ingress can't use the CA ("+excerpt(failure)+")",
 			"check that VMs reach the CA, and trust its URL; without the internet, use 'blixard ingress enable --ca internal'")
@@ -108,6 +120,7 @@ func excerpt(text string) string { return strings.ToValidUTF8(fmt.Sprintf("%.300
 // during an order.
 func orderResults(log []byte) map[string]string {
 	results := map[string]string{}
+	failures := map[string]string{} // the last one of each name, also during an order
 	var begun []string
 	for line := range bytes.Lines(log) {
 		var entry struct {
@@ -116,6 +129,13 @@ func orderResults(log []byte) map[string]string {
 		}
 		begin := max(bytes.IndexByte(line, '{'), 0) // after the mark of standard error
 		if json.NewDecoder(bytes.NewReader(line[begin:])).Decode(&entry) != nil {
+			continue
+		}
+
+		if strings.Contains(entry.Error, noRetries+"/") { // a repetition has ended before it became an order
+			if failure := failures[entry.Identifier]; failure != "" {
+				results[entry.Identifier] = failure
+			}
 			continue
 		}
 
@@ -129,6 +149,7 @@ func orderResults(log []byte) map[string]string {
 		case "certificate obtained successfully", "certificate renewed successfully":
 			results[entry.Identifier] = ""
 		case "obtaining certificate":
+			failures[entry.Identifier] = cmp.Or(results[entry.Identifier], failures[entry.Identifier])
 			delete(results, entry.Identifier)
 			begun = append(begun, entry.Identifier)
 		case "HTTP request failed; retrying": // names no domain, and all open orders wait for it

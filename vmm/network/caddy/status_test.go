@@ -38,3 +38,15 @@ func TestSettingsCannotAddLinesToTheCaddyfile(t *testing.T) {
 		}
 	}
 }
+
+func TestRepetitionWithoutOrderKeepsTheReason(t *testing.T) {
+	const log = `{"msg":"obtaining certificate","identifier":"shop.org"}
+{"msg":"could not get certificate from issuer","identifier":"shop.org","error":"no such name"}
+{"msg":"obtaining certificate","identifier":"shop.org"}
+{"msg":"HTTP request failed; retrying","error":"Get https://127.0.0.1:1/: connection refused"}
+{"msg":"could not get certificate from issuer","identifier":"shop.org","error":"Get https://127.0.0.1:1/: connection refused"}
+`
+	if got := orderResults([]byte(log))["shop.org"]; got != "no such name" {
+		t.Errorf("got %q, want the reason of the real order", got)
+	}
+}

@@ -23,6 +23,10 @@ func TestIngressLearnsWhereEachRequestGoes(t *testing.T) {
 		replica("10.0.0.2", logv1.ReplicaState_REPLICA_STATE_WITHDRAWN, "shop.org:8000"),
 		replica("10.0.0.3", logv1.ReplicaState_REPLICA_STATE_STARTING, "new.org:80"),
 		replica("10.0.0.4", logv1.ReplicaState_REPLICA_STATE_DOWN, "old.shop.org:80"),
+		replica("10.0.0.5", logv1.ReplicaState_REPLICA_STATE_SERVING, "http://plain.org:80", "app.org:80", "app.org:81/api/.v_2"),
+		replica("10.0.0.6", logv1.ReplicaState_REPLICA_STATE_SERVING, "app.org:82/api", "http://app.org:83/open", "part.org:80/api"),
+		replica("10.0.0.7", logv1.ReplicaState_REPLICA_STATE_STARTING, "app.org:80/new"),
+		replica("10.0.0.8", logv1.ReplicaState_REPLICA_STATE_DOWN, "app.org:80/old"),
 	}})
 	ask := func(service, name string) (got string) {
 		z := zone{table: table, client: &logv1.Endpoint{Service: service}}
@@ -51,6 +55,21 @@ func TestIngressLearnsWhereEachRequestGoes(t *testing.T) {
 		{"a request for a replica that starts gets a name", "new.org._https", "80 new.org._ready"},
 		{"for which it waits", "new.org._ready", "no reply"},
 		{"until a replica is ready", "shop.org._ready", "10.0.0.1"},
+		{"a plain domain does not redirect", "plain.org._http", "80 10.0.0.5._address"},
+		{"and never orders", "plain.org._order", "9404 127.0.0.1._address"},
+		{"a name with paths needs a second question", "app.org._https", "9001 127.0.0.1._address"},
+		{"also with HTTP", "app.org._http", "9002 127.0.0.1._address"},
+		{"a path leads to its owner", "_sAPI_s.app.org._https", "82 10.0.0.6._address"},
+		{"with all that is below it", "_sapi_sa_x.app.org._https", "82 10.0.0.6._address"},
+		{"the longest path wins", "_sapi_s_dv_u2_s.app.org._https", "81 10.0.0.5._address"},
+		{"only whole segments match", "_sapiary_s.app.org._https", "80 10.0.0.5._address"},
+		{"also before a rare character", "_sapi_x.app.org._https", "80 10.0.0.5._address"},
+		{"each path has its own scheme", "_sopen_s.app.org._http", "83 10.0.0.6._address"},
+		{"so another one redirects", "_sapi_s.app.org._http", "9308 127.0.0.1._address"},
+		{"a stopped path does not fall to the name", "_sold_s.app.org._https", "9503 127.0.0.1._address"},
+		{"a path that starts makes its requests wait", "_snew_s.app.org._ready", "no reply"},
+		{"a path without an owner leads nowhere", "_s_s.part.org._https", "9404 127.0.0.1._address"},
+		{"but its name may order", "part.org._order", "9200 127.0.0.1._address"},
 	}
 	for _, c := range cases {
 		if got := ask(bootspec.IngressService, c.name); got != c.want {

@@ -35,6 +35,7 @@ type Server struct {
 	view                  func(read func(*netplan.Table))
 	upstreams             func() []string
 	forwards, connections quota
+	orders                orderLimit
 }
 
 // NewServer returns a server. view must call read with a table that does not change meanwhile. upstreams returns
@@ -85,10 +86,11 @@ func (s *Server) handler(ctx context.Context, transport string) dns.HandlerFunc 
 
 // answer returns the reply to a request, or nil for none. Only guests get replies.
 func (s *Server) answer(ctx context.Context, transport string, from netip.Addr, request *dns.Msg) (reply *dns.Msg) {
+	mayOrder := s.grantsOrder(ctx, from, request)
 	getsReply := false
 	s.view(func(t *netplan.Table) {
 		client, isGuest := t.NICAt(from)
-		z := zone{table: t, client: client.VM}
+		z := zone{table: t, client: client.VM, mayOrder: mayOrder}
 		getsReply = isGuest && !z.mustWait(request)
 		if getsReply {
 			reply = z.answer(request)

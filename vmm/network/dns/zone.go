@@ -21,6 +21,8 @@ const ttl = 5
 type zone struct {
 	table  *netplan.Table
 	client *logv1.Endpoint
+	// mayOrder is the decision of the orderLimit about the current request.
+	mayOrder bool
 }
 
 // answer returns the reply to a request, or nil if the host's name servers must answer it.

@@ -66,7 +66,15 @@ export function Endpoints({ vms }: { vms: VM[] }) {
   );
 }
 
-const domainsOf = (vm: VM) => vm.spec?.domains.map((domain) => domain.replace(/:\d+$/, "")) ?? [];
+/** Returns each domain as the ingress names it: [http://]NAME[/PATH]. */
+const domainsOf = (vm: VM) =>
+  vm.spec?.domains.map((domain) => domain.toLowerCase().replace(/:\d+|\/$/g, "")) ?? [];
+
+function domainURL(domain: string) {
+  const [, plain, host = "", path = ""] = /^(http:\/\/)?([^/]*)(\/[\w./-]*)?$/.exec(domain) ?? [];
+  const origin = serviceURL(plain ? "http" : "https", host);
+  return origin && origin + path;
+}
 
 function portsOf({ effectiveSpec: spec }: VM) {
   const ofFlake = spec?.source.case === "flake" ? spec.source.value.config : undefined;
@@ -74,7 +82,7 @@ function portsOf({ effectiveSpec: spec }: VM) {
 }
 
 function domainEndpoint(vm: VM, name: string, ingress?: Ingress): Endpoint {
-  const url = serviceURL("https", name);
+  const url = domainURL(name);
   return {
     key: name,
     text: url ?? name,

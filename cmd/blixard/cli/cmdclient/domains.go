@@ -69,6 +69,7 @@ func (w *domainWait) report(name string, status *blixardv1.DomainStatus) (isOver
 	reason := vocab.DomainReason(status.Reason)
 	mayPass := reason == vocab.DomainOrdering || reason == vocab.DomainNoAnswer
 	message := output.OneLine(status.Message)
+	domain, _ := bootspec.ParseDomain(name)
 
 	switch {
 	case mayPass && time.Now().Before(w.giveUpAt):
@@ -78,13 +79,13 @@ func (w *domainWait) report(name string, status *blixardv1.DomainStatus) (isOver
 		}
 		return false
 	case reason == vocab.DomainExpiring:
-		fmt.Fprintf(w.out, "https://%s answers, but %s\n", name, message)
+		fmt.Fprintf(w.out, "%s answers, but %s\n", domain.URL(), message)
 	case reason != "":
 		w.problems = append(w.problems, status)
 	case w.isBlocked:
-		fmt.Fprintf(w.out, "https://%s answers, but a firewall blocks visitors\n", name)
+		fmt.Fprintf(w.out, "%s answers, but a firewall blocks visitors\n", domain.URL())
 	default:
-		fmt.Fprintf(w.out, "https://%s is ready\n", name)
+		fmt.Fprintf(w.out, "%s is ready\n", domain.URL())
 	}
 	return true
 }
@@ -111,14 +112,16 @@ func domainFailure(problems []*blixardv1.DomainStatus) error {
 	var messages, steps []string
 	for _, problem := range problems {
 		messages = append(messages, output.OneLine(problem.Message))
-		if step := output.OneLine(problem.Advice); !slices.Contains(steps, step) {
-			steps = append(steps, step)
+		for step := range strings.SplitSeq(output.OneLine(problem.Advice), "; ") {
+			if !slices.Contains(steps, step) {
+				steps = append(steps, step)
+			}
 		}
 	}
 	return &failure.Failure{
 		Code: failure.ExitError,
 		What: "the VMs are deployed, but not all their domains are ready",
-		Why:  strings.Join(messages, "; "),
-		Next: strings.Join(steps, "; ") + "; then 'blixard ingress status' tries again",
+		Why:  strings.Join(slices.Compact(messages), "; "),
+		Next: strings.Join(steps, "; ") + "; then 'blixard ingress status' shows the result",
 	}
 }

@@ -318,7 +318,9 @@ func (c *Cmd) awaitDomains(cli *cmdclient.Client, plan *rollout.Plan) error {
 		for _, change := range service.VMs {
 			runs := change.Starts() || change.Before.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
 			if runs && !change.Delete && c.selects(service.Name) {
-				names = append(names, vmspec.DomainNames(change.Spec)...)
+				for _, domain := range vmspec.AllDomains(change.Spec) {
+					names = append(names, domain.Address())
+				}
 			}
 		}
 	}

@@ -25,6 +25,9 @@ type enableCmd struct {
 	CARoot      *string  `name:"ca-root" placeholder:"FILE" help:"Certificate that verifies the URL of a private CA." predictor:"file"`
 	Certificate []string `placeholder:"SECRET" help:"Secret with your own certificate and its key in PEM, or none. Repeatable; replaces all earlier ones."`
 
+	TrustedProxy []string `placeholder:"ADDRESS" help:"Address or range of a proxy whose X-Forwarded-* headers are true, or none. Repeatable; replaces all earlier ones."`
+	Secret       []string `placeholder:"SECRET" help:"Secret for the lines of a Caddyfile, as the file /run/secrets/SECRET, or none. Repeatable; replaces all earlier ones."`
+
 	SiteConfig   *string `placeholder:"FILE" help:"Lines of a Caddyfile for all HTTPS sites; an empty value removes them." predictor:"file"`
 	GlobalConfig *string `placeholder:"FILE" help:"Global options of a Caddyfile; an empty value removes them." predictor:"file"`
 
@@ -47,6 +50,10 @@ func (c *enableCmd) Run(cli *cmdclient.Client) error {
 	settings, _ := caddy.SettingsOf(existing.GetSpec()) // a new ingress has the defaults
 	earlier := settings.Certificates
 	if err := c.applyTo(&settings); err != nil {
+		return err
+	}
+
+	if err := checkProxies(cli, settings.TrustedProxies); err != nil {
 		return err
 	}
 
@@ -105,7 +112,17 @@ func (c *enableCmd) applyTo(settings *caddy.Settings) error {
 	draft.SetIfGiven(&settings.VCPUs, c.CPUs)
 	draft.SetIfGiven(&settings.MemoryBytes, (*uint64)(c.Memory))
 	if len(c.Certificate) > 0 {
-		settings.Certificates = slices.DeleteFunc(c.Certificate, func(name string) bool { return name == "none" })
+		settings.Certificates = withoutNone(c.Certificate)
+	}
+	if len(c.Secret) > 0 {
+		settings.Secrets = withoutNone(c.Secret)
+	}
+	if len(c.TrustedProxy) > 0 {
+		proxies, err := parseProxies(withoutNone(c.TrustedProxy))
+		if err != nil {
+			return err
+		}
+		settings.TrustedProxies = proxies
 	}
 
 	rootErr := readIfGiven(&settings.CARoot, c.CARoot)
@@ -115,6 +132,10 @@ func (c *enableCmd) applyTo(settings *caddy.Settings) error {
 		return failure.Usagef("%v", err)
 	}
 	return nil
+}
+
+func withoutNone(values []string) []string {
+	return slices.DeleteFunc(values, func(value string) bool { return value == "none" })
 }
 
 // readIfGiven sets a field to the content of the file that a flag names. An empty name clears the field.

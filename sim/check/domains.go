@@ -25,7 +25,7 @@ const (
 // domainsChecker checks the claims in each state, and each table of a host that is as new as the state.
 type domainsChecker struct {
 	*env
-	// names has each domain that a VM has ever had.
+	// names has each NAME[/PATH] that a VM has ever had.
 	names []string
 }
 
@@ -49,12 +49,14 @@ func (ck *domainsChecker) subscribe(w *env) {
 func (ck *domainsChecker) checkClaims(vm *logv1.VM) {
 	for _, container := range record.Containers(vm) {
 		for _, domain := range bootspec.Domains(container.Spec) {
-			if !slices.Contains(ck.names, domain.Name) {
-				ck.names = append(ck.names, domain.Name)
+			if !slices.Contains(ck.names, domain.Route()) {
+				ck.names = append(ck.names, domain.Route())
 			}
 			for _, other := range allContainers(&ck.Newest) {
-				if other.Name != container.Name && !container.Deleting && fit.BlocksDomain(other, container.Spec, domain.Name) {
-					ck.FailRun(OneOwnerOfDomain, "index %d: %s and %s both have %s", ck.Newest.Index, container.Name, other.Name, domain.Name)
+				byPath, byProject := fit.BlocksDomain(other, container.Spec.Service, container.Project, domain)
+				isBlocked := byPath || byProject
+				if other.Name != container.Name && !container.Deleting && isBlocked {
+					ck.FailRun(OneOwnerOfDomain, "index %d: %s and %s both have %s", ck.Newest.Index, container.Name, other.Name, domain.Route())
 				}
 			}
 		}
@@ -91,17 +93,34 @@ func (ck *domainsChecker) checkTable(machine *world.Machine) {
 	}
 }
 
-// domainFor returns a host name if a VM has it, and otherwise the wildcard that covers it (docs/spec/ingress.md).
-func (ck *domainsChecker) domainFor(host string) string {
+// domainFor returns the NAME[/PATH] that gets a request for HOST[/PATH], or "".
+func (ck *domainsChecker) domainFor(request string) string {
+	var routes []string
 	for _, container := range allContainers(&ck.Newest) {
 		for _, domain := range bootspec.Domains(container.Spec) {
-			if domain.Name == host {
-				return host
-			}
+			routes = append(routes, domain.Route())
 		}
 	}
-	_, parent, _ := strings.Cut(host, ".")
-	return "*." + parent
+	return routeFor(routes, request)
+}
+
+// routeFor chooses as docs/spec/ingress.md describes: the host name or else its wildcard, and then the longest path.
+func routeFor(routes []string, request string) string {
+	host, _, _ := strings.Cut(request, "/")
+	hasHost := func(route string) bool { return strings.HasPrefix(route+"/", host+"/") }
+	if !slices.ContainsFunc(routes, hasHost) {
+		_, parent, _ := strings.Cut(request, ".")
+		request = "*." + parent
+	}
+
+	for !slices.Contains(routes, request) {
+		slash := strings.LastIndexByte(request, '/')
+		if slash < 0 {
+			return ""
+		}
+		request = request[:slash]
+	}
+	return request
 }
 
 // siteMismatch returns what is wrong with the site of a domain, or "".
@@ -110,7 +129,7 @@ func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
 	hasHealthy := false
 	for _, container := range allContainers(&ck.Newest) {
 		for _, domain := range bootspec.Domains(container.Spec) {
-			if domain.Name != name || !container.Run {
+			if domain.Route() != name || !container.Run {
 				continue
 			}
 
@@ -148,8 +167,8 @@ func firstRouted(container *logv1.VM) netip.Addr {
 func isChosenUpstream(table *netplan.Table, address netip.Addr) bool {
 	nic, _ := table.NICAt(address)
 	return nic.VM.GetService() != "" && slices.ContainsFunc(nic.VM.Domains, func(domain string) bool {
-		name, _, _ := strings.Cut(domain, ":")
-		site := table.SiteOf(name)
+		parsed, _ := bootspec.ParseDomain(domain)
+		site := table.SiteOf(parsed.Route())
 		return !site.Waits && slices.ContainsFunc(site.Upstreams, func(u netip.AddrPort) bool { return u.Addr() == address })
 	})
 }

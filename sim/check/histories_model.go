@@ -247,7 +247,8 @@ func (s modelVM) stepRefused(op *client.Operation) (bool, modelVM) {
 		return s.mayBeInvalid(op), s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
 		// Another VM has one of the volumes or domains, and the name is free. The checker refusals tests that.
-		isDomainTaken := op.Verb == client.Create && op.Error.Reason == text.DomainIsClaimed.Name
+		isAboutDomain := op.Error.Reason == text.DomainIsClaimed.Name || op.Error.Reason == text.DomainOfOtherProject.Name
+		isDomainTaken := op.Verb == client.Create && isAboutDomain
 		if createsWithVolumes(op) || isDomainTaken {
 			return s.mayBeGone(), modelVM{}
 		}

@@ -201,7 +201,7 @@ func (m *routerModel) upstreams() map[string][]candidate {
 		}
 		for _, written := range vm.Domains {
 			domain, _ := bootspec.ParseDomain(written)
-			candidates[domain.Name] = append(candidates[domain.Name], candidate{to: addressAt(nic.Interface.Address, domain.Port), tier: rank})
+			candidates[domain.Route()] = append(candidates[domain.Route()], candidate{to: addressAt(nic.Interface.Address, domain.Port), tier: rank})
 		}
 	}
 	return candidates
@@ -210,13 +210,11 @@ func (m *routerModel) upstreams() map[string][]candidate {
 // wrongSite tries each domain, and names above and below it. A wildcard covers one label, and yields to an exact name.
 func (m *routerModel) wrongSite(table *netplan.Table) string {
 	candidates := m.upstreams()
-	for _, domain := range slices.Sorted(maps.Keys(candidates)) {
+	routes := slices.Sorted(maps.Keys(candidates))
+	for _, domain := range routes {
 		base := strings.TrimPrefix(domain, "*.")
-		for _, host := range []string{base, "www." + base, "a.b." + base} {
-			owners := candidates[host]
-			if _, parent, _ := strings.Cut(host, "."); owners == nil {
-				owners = candidates["*."+parent]
-			}
+		for _, host := range []string{base, "www." + base, "a.b." + base, base + "/api/x", base + "x"} {
+			owners := candidates[routeFor(routes, host)]
 			if site := table.SiteOf(host); !isSiteOf(site, owners) {
 				return fmt.Sprintf("%s leads to %+v, and its owners are %+v", host, site, owners)
 			}

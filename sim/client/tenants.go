@@ -143,7 +143,10 @@ func (c *client) redrawDomains(spec *blixardv1.VMSpec) {
 	spec.Domains = nil
 	for _, name := range c.drawTenantNames() {
 		domain := chance.Pick(c.choice, "", "", "*.", "www.") + name + ".example.org"
-		spec.Domains = append(spec.Domains, domain+chance.Pick(c.choice, ":80", ":80", ":8000"))
+		scheme := chance.Pick(c.choice, "", "", "", "http://")
+		port := chance.Pick(c.choice, ":80", ":80", ":8000")
+		path := chance.Pick(c.choice, "", "", "", "/api", "/api/v2")
+		spec.Domains = append(spec.Domains, scheme+domain+port+path)
 	}
 }
 

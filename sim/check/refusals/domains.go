@@ -1,6 +1,7 @@
 package refusals
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -10,15 +11,24 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // domains has the refusals for the domains of one container of a VM.
 func (p *prediction) domains(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
-	for _, name := range vmspec.DomainNames(spec) {
-		blocks := func(container *logv1.VM) bool { return fit.BlocksDomain(container, spec, name) }
-		rule(text.DomainIsClaimed, p.anyVM(func(other *logv1.VM) bool {
-			return other.Uid != vm.Uid && slices.ContainsFunc(record.Containers(other), blocks)
-		}))
+	project := cmp.Or(vm.Project, p.cmd.Project)
+	for _, domain := range bootspec.Domains(spec) {
+		isBlocked := func(wantsPath bool) bool {
+			blocks := func(container *logv1.VM) bool {
+				byPath, byProject := fit.BlocksDomain(container, spec.Service, project, domain)
+				return (wantsPath && byPath) || (!wantsPath && byProject)
+			}
+			return p.anyVM(func(other *logv1.VM) bool {
+				return other.Uid != vm.Uid && slices.ContainsFunc(record.Containers(other), blocks)
+			})
+		}
+		rule(text.DomainIsClaimed, isBlocked(true))
+		rule(text.DomainOfOtherProject, isBlocked(false))
 	}
 }
 

@@ -190,8 +190,9 @@ func TestIngressSharesNameOfFlake(t *testing.T) {
 	s.expectOutput("http://plain.example.org is ready", "deploy", "-y", flake)
 	s.wantCurl("http://plain.example.org", "records")
 
-	file := s.write("web.yaml", "name: web\nimage: {reference: site, env: {WORD: web}}\nmemory: 64MiB\ndomains: [db.example.org/web]\n")
-	s.expectOutput("https://db.example.org/web is ready", "deploy", "-y", "-p", "shop", "-f", file)
+	file := s.write("web.blixard.yaml", "kind: project\nname: shop\n---\n"+
+		"name: web\nimage: {reference: site, env: {WORD: web}}\nmemory: 64MiB\ndomains: [db.example.org/web]\n")
+	s.expectOutput("https://db.example.org/web is ready", "deploy", "-y", "-f", file)
 	s.wantCurl("https://db.example.org/web", "web for")
 	s.wantCurl("https://db.example.org", "records")
 }

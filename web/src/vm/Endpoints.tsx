@@ -67,8 +67,7 @@ export function Endpoints({ vms }: { vms: VM[] }) {
 }
 
 /** Returns each domain as the ingress names it: [http://]NAME[/PATH]. */
-const domainsOf = (vm: VM) =>
-  vm.spec?.domains.map((domain) => domain.toLowerCase().replace(/:\d+|\/$/g, "")) ?? [];
+const domainsOf = (vm: VM) => vm.spec?.domains.map((domain) => domain.toLowerCase().replace(/:\d+|\/$/g, "")) ?? [];
 
 function domainURL(domain: string) {
   const [, plain, host = "", path = ""] = /^(http:\/\/)?([^/]*)(\/[\w./-]*)?$/.exec(domain) ?? [];

@@ -141,6 +141,7 @@ func SmallLimits(c *Config) {
 		FloatingAddresses: chance.Pick(r, 0, 1),
 	}
 	c.Mix.TemplateIdle = chance.Pick(r, 0, 10*time.Second)
+	c.Mix.Limits.StagedAge = uint64(chance.Pick(r, 0, 3*time.Second))
 }
 
 // LargeSpecs restarts servers while a few VMs have large specs.

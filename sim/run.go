@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"runtime/debug"
 	"time"
 
@@ -37,7 +38,7 @@ func New(cfg Config) *Simulation {
 
 	// Each run must last until the volumes of its interrupted restores are gone.
 	limits := cfg.Mix.Limits
-	limits.StagedAge = 15 * record.Second
+	limits.StagedAge = cmp.Or(limits.StagedAge, 15*record.Second)
 	record.OverrideLimits(limits)
 
 	w := world.New(cfg.world())

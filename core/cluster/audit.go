@@ -53,6 +53,8 @@ func describeExport(op *logv1.RecordAuditEventOp) string {
 		return text.ExportDisk.With(op.Principal, op.Name)
 	case logv1.AuditKind_AUDIT_KIND_EXPORT_IMAGE:
 		return text.ExportImage.With(op.Principal, op.Name)
+	case logv1.AuditKind_AUDIT_KIND_EXPORT_FILES:
+		return text.ExportFiles.With(op.Principal, op.Name)
 	case logv1.AuditKind_AUDIT_KIND_EXPORT_OTHER:
 		return text.ExportOther.With(op.Principal, op.Name)
 	}

@@ -92,6 +92,7 @@ var (
 // The events of secrets and data that leave the cluster.
 var (
 	ExportDisk    = define("ExportDisk", "%[1]s downloads the volume %[2]s", "")
+	ExportFiles   = define("ExportFiles", "%[1]s reads the files of the project %[2]s", "")
 	ExportImage   = define("ExportImage", "%[1]s downloads the image %[2]s", "")
 	ExportOther   = define("ExportOther", "%[1]s gets the answer to %[2]s", "")
 	ExportSheet   = define("ExportSheet", "%[1]s reads the recovery sheet, which opens all backups", "")

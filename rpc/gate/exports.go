@@ -24,8 +24,6 @@ var notExports = []string{
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.
 	"PlanVMs", "PlanRecovery", "EvaluateFlake", "FindMissingPaths", "InspectImport", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",
-	// This returns a program of the distribution.
-	"GetCheckerImage",
 }
 
 // ExportOf returns the audit event for the answer to a request, or nil if that answer is not an export.
@@ -45,7 +43,7 @@ func ExportOf(path string, request any) *logv1.RecordAuditEventOp {
 	case *blixardv1.GetRecoverySheetRequest:
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_SHEET}
 	case *blixardv1.GetProjectFilesRequest:
-		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_OTHER, Name: Method(path) + " for " + Truncate(req.Project)}
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_FILES, Name: Truncate(req.Project)}
 	case *blixardv1.DownloadImageRequest:
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_IMAGE, Name: Truncate(req.Name)}
 	case *blixardv1.ReadDiskRequest:

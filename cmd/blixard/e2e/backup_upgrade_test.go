@@ -104,7 +104,7 @@ func TestFilesOfAProjectOutliveItsCluster(t *testing.T) {
 	old.Must("deploy", "-y", "--rollback", dir)
 	old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
 
-	old.AwaitOutput("GetProjectFiles for shop", "events")
+	old.AwaitOutput("reads the files of the project shop", "events")
 	_, sheet := old.enableBackups()
 
 	old.Must("deploy", "-y", "--down", "--volumes", dir)

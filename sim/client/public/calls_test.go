@@ -18,7 +18,7 @@ var withoutCall = map[string]string{
 	"the checker sends it itself":    "BatchCreateVMs",
 	"it replaces the node":           "CreateCluster JoinCluster RejoinCluster",
 	"it calls a host":                "AdoptOrphanedDisk DeleteOrphanedDisk SignalVM WriteVMConsole",
-	"it needs the keyring or restic": "EnableBackups GetRecoverySheet EnsureHostKey ReplaceAuthority",
+	"it needs the keyring or restic": "EnableBackups GetRecoverySheet GetProjectFiles EnsureHostKey ReplaceAuthority",
 }
 
 // variantsOf returns commands with an operation, whose switches and kinds have each value that selects a method.

@@ -208,6 +208,8 @@ const (
 	// A call without a kind of its own. The name is that of its method.
 	AuditKind_AUDIT_KIND_EXPORT_OTHER AuditKind = 11
 	AuditKind_AUDIT_KIND_PROCESSES    AuditKind = 12
+	// The name is that of a project.
+	AuditKind_AUDIT_KIND_EXPORT_FILES AuditKind = 13
 )
 
 // Enum value maps for AuditKind.
@@ -226,6 +228,7 @@ var (
 		10: "AUDIT_KIND_EXPORT_IMAGE",
 		11: "AUDIT_KIND_EXPORT_OTHER",
 		12: "AUDIT_KIND_PROCESSES",
+		13: "AUDIT_KIND_EXPORT_FILES",
 	}
 	AuditKind_value = map[string]int32{
 		"AUDIT_KIND_UNSPECIFIED":  0,
@@ -241,6 +244,7 @@ var (
 		"AUDIT_KIND_EXPORT_IMAGE": 10,
 		"AUDIT_KIND_EXPORT_OTHER": 11,
 		"AUDIT_KIND_PROCESSES":    12,
+		"AUDIT_KIND_EXPORT_FILES": 13,
 	}
 )
 
@@ -1281,7 +1285,7 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
 	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
-	"\x11NODE_ROLE_STANDBY\x10\x03*\xde\x02\n" +
+	"\x11NODE_ROLE_STANDBY\x10\x03*\xfb\x02\n" +
 	"\tAuditKind\x12\x1a\n" +
 	"\x16AUDIT_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fAUDIT_KIND_EXEC\x10\x01\x12\x15\n" +
@@ -1296,7 +1300,8 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x17AUDIT_KIND_EXPORT_IMAGE\x10\n" +
 	"\x12\x1b\n" +
 	"\x17AUDIT_KIND_EXPORT_OTHER\x10\v\x12\x18\n" +
-	"\x14AUDIT_KIND_PROCESSES\x10\fB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x14AUDIT_KIND_PROCESSES\x10\f\x12\x1b\n" +
+	"\x17AUDIT_KIND_EXPORT_FILES\x10\rB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_access_proto_rawDescOnce sync.Once

@@ -71,7 +71,7 @@ func (s *sites) checkPaths() {
 	owners := map[string]string{
 		"/": "web", "/api": "api", "/API/": "api", "/api?a=/b": "api", "/api/a%20b/c-": "api", "/apiary": "web", "/api%20": "web", "/api_s": "web",
 		"/a/api": "web", "/.well-known/a_b/c": "api", "/.well-known/a": "web", "/%7Benv.HOME%7D": "web", "/%ff%0a": "web",
-		"/api/" + strings.Repeat("a-", 500): "api", "/" + strings.Repeat("-", 100): "web",
+		"/api/" + strings.Repeat("a-", 500): "api", "/" + strings.Repeat("-", 100): "web", "//api": "api", "/api" + strings.Repeat("-", 70) + "/x": "web",
 	}
 	for path, owner := range owners {
 		s.wantCurl("-w = -H 'Blixard-Path: /api' 'https://shop.example.org"+path+"'", owner+visitor)

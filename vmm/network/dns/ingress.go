@@ -55,7 +55,8 @@ func requestOf(subject string) string {
 	if !strings.HasPrefix(label, "_s") {
 		return subject
 	}
-	return host + pathLabel.Replace(label)
+	// A complete label ends with a slash. One that was cut must not pass for a whole segment.
+	return host + pathLabel.Replace(label) + "?"
 }
 
 // splitIngressName returns the parts of a name, or two empty strings unless the client is the ingress.

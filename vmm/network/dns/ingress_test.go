@@ -64,6 +64,7 @@ func TestIngressLearnsWhereEachRequestGoes(t *testing.T) {
 		{"the longest path wins", "_sapi_s_dv_u2_s.app.org._https", "81 10.0.0.5._address"},
 		{"only whole segments match", "_sapiary_s.app.org._https", "80 10.0.0.5._address"},
 		{"also before a rare character", "_sapi_x.app.org._https", "80 10.0.0.5._address"},
+		{"a label that was cut ends no segment", "_sapi.app.org._https", "80 10.0.0.5._address"},
 		{"each path has its own scheme", "_sopen_s.app.org._http", "83 10.0.0.6._address"},
 		{"so another one redirects", "_sapi_s.app.org._http", "9308 127.0.0.1._address"},
 		{"a stopped path does not fall to the name", "_sold_s.app.org._https", "9503 127.0.0.1._address"},

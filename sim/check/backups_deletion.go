@@ -36,9 +36,11 @@ func (deleted deletedBackups) subscribe(w *env) {
 func (deleted deletedBackups) onDeleted(w *env, e backups.Deleted) {
 	w.checks["backups"]++
 	left := slices.DeleteFunc(slices.Clone(e.Listed), func(b *logv1.BackupSummary) bool { return slices.Contains(e.Removed, b) })
+	session := w.before.Session(e.LockSession)
+	hasLostLock := session == nil || session.Ended
 
 	for _, removed := range e.Removed {
-		deleted[removed.Id] = backupDeletion{e.State.Meta().Generation, w.Newest.Index, e.HasLostLock}
+		deleted[removed.Id] = backupDeletion{e.State.Meta().Generation, w.Newest.Index, hasLostLock}
 		if removed.Generation == backups.RivalGeneration {
 			w.FailRun(PrunesAlone, "the backup %s of another generation is deleted", removed.Id)
 		}

@@ -133,6 +133,10 @@ func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
 				continue
 			}
 
+			if site.Plain && !domain.Plain {
+				return "is served without TLS, although " + container.Name + " requires it"
+			}
+
 			upstream := netip.AddrPortFrom(firstRouted(container), domain.Port)
 			owners = append(owners, upstream)
 			if container.Status.GetReplica() == serving {

@@ -18,8 +18,8 @@ type Deleted struct {
 	world.External
 	State           *cluster.State
 	Listed, Removed []*logv1.BackupSummary
-	// HasLostLock is set if the cluster has ended the server's session, which that server may not have noticed.
-	HasLostLock bool
+	// LockSession is the server's session, whose end that server may not have noticed.
+	LockSession uint64
 }
 
 // getsDeletion reports whether an admin asks this server to delete backups now.
@@ -66,8 +66,7 @@ func (k *worker) forget(deleted Deleted, chosen []*logv1.BackupSummary) {
 	if k.w.Now < k.outageEnd || k.strikes("DeletionRefused", 10) {
 		return
 	}
-	view := k.w.View()
-	deleted.HasLostLock = view == nil || view.Session(k.lockSession) == nil
+	deleted.LockSession = k.lockSession
 
 	id := repositoryOf(deleted.State)
 	var left []*logv1.BackupSummary

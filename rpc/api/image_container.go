@@ -212,7 +212,7 @@ func pullError(name string, err error) error {
 			"try again later; 'blixard login REGISTRY -u USER' often raises the limit, and a working mirror avoids it: see docs/guides/images.md")
 	case errors.Is(err, oci.ErrAddress):
 		return apierr.FailedPrecondition("the image "+name+" is at an address that is not public",
-			"if you trust this registry or mirror, add its HOST:PORT to 'registries' in blixard.toml (--registry) on each server")
+			"if you trust this registry or mirror, start each server with 'blixard serve --registry HOST', or add it to 'registries' in blixard.toml")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
 		return apierr.Invalid("", fmt.Sprintf("%s: %v", name, err), "use another image, from a registry or from 'docker save'")
 	case errors.Is(err, oci.ErrTemporary):

@@ -55,7 +55,7 @@ func TestIngressServesPathsAndPlainDomains(t *testing.T) {
 		s.Fails(failure.ExitConflict, []string{"both have the domain shop.example.org"}, s.deployPaths("shop.example.org/")...)
 
 		const ofAPI = "shop.example.org/api, shop.example.org/.well-known/a_b, shop.example.org/echo, " +
-			"'http://plain.example.org/api', 'http://bare.example.org'"
+			"'http://plain.example.org/api', 'http://bare.example.org', 'http://part.example.org/api'"
 		s.expectOutput("http://plain.example.org/api is ready", s.deployPaths(ofAPI)...)
 		s.t.Log(s.Must("ingress", "status"))
 		s.checkPaths()
@@ -71,12 +71,13 @@ func (s *sites) checkPaths() {
 	owners := map[string]string{
 		"/": "web", "/api": "api", "/API/": "api", "/api?a=/b": "api", "/api/a%20b/c-": "api", "/apiary": "web", "/api%20": "web", "/api_s": "web",
 		"/a/api": "web", "/.well-known/a_b/c": "api", "/.well-known/a": "web", "/%7Benv.HOME%7D": "web", "/%ff%0a": "web",
-		"/api/" + strings.Repeat("a-", 500): "api", "/" + strings.Repeat("-", 100): "web", "//api": "api", "/api" + strings.Repeat("-", 70) + "/x": "web",
+		"/api/" + strings.Repeat("a-", 500): "api", "/" + strings.Repeat("-", 100): "web", "/api" + strings.Repeat("-", 70) + "/x": "web",
 	}
 	for path, owner := range owners {
 		s.wantCurl("-w = -H 'Blixard-Path: /api' 'https://shop.example.org"+path+"'", owner+visitor)
 	}
 	s.wantCurl("-w =%{http_code} --path-as-is https://shop.example.org/api/%2e%2e/x", "=400")
+	s.wantCurl("-o /dev/null -w =%{http_code} --path-as-is http://part.example.org//api", "=307") // the program itself merges the slashes
 	s.wantCurl("-w '%{http_code} %{redirect_url}' 'http://shop.example.org/api?a'", "308 https://shop.example.org/api?a")
 	s.wantCurl("-N https://shop.example.org/stream | head -n 2", "line 1")
 	s.wantEcho(s.openWebSocket("shop.example.org"))

@@ -78,7 +78,7 @@ func (r *Repository) openFile(ctx context.Context, snapshot, name string, size u
 	if err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(dir) // the open file keeps its data
+	defer func() { _ = os.RemoveAll(dir) }() // the open file keeps its data
 	if err := r.fetch(ctx, snapshot, dir, []string{"/" + name}, size, progress); err != nil {
 		return nil, err
 	}

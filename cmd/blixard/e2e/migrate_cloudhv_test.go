@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -121,6 +122,14 @@ func TestCloudHypervisorGuestMovesLive(t *testing.T) {
 		t.Errorf("the guest was restarted %d times", now-boots)
 	}
 	r.checkGuestIsIntact()
+
+	// The disk has three copies after the move. A session that ends before one of them is dropped may keep its activity log.
+	c.Eventually(time.Minute, "the surplus copy is deleted", func() error {
+		if len(copyDirs(first)) > 0 && len(copyDirs(mirror)) > 0 {
+			return errors.New("both earlier hosts have a copy")
+		}
+		return nil
+	})
 	r.checkClosedAndEqual(third, r.awaitCopy())
 	c.Must("vm", "delete", "-y", "roamer")
 	c.Must("network", "delete", "lan")

@@ -136,10 +136,24 @@ func (j trialJudge) ofVM(vm *logv1.VM) (blixardv1.TrialResult, string) {
 		return j.ofUnplaced(vm)
 	case vm.Placement == nil:
 		return trialSkipped, "had ended before its backup"
+	case j.awaitsSystem(vm):
+		return trialWaiting, "waits for its system from the backup"
 	case bootspec.IsPod(vm.Spec) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING:
 		return j.ofPod(vm)
 	}
 	return j.ofGuest(vm)
+}
+
+// awaitsSystem reports whether a NixOS VM may only lack its system. Its host fails to fetch that until a server has read it from the backup.
+func (j trialJudge) awaitsSystem(vm *logv1.VM) bool {
+	hasOptedOut := vm.Spec.BackupSystem != nil && !*vm.Spec.BackupSystem
+	if vm.Runner == nil || hasOptedOut || vm.Status.GetAttempt() > 0 {
+		return false
+	}
+
+	trial := j.view.Meta().Trial
+	since := cmp.Or(trial.DataTime, trial.StartTime).AsTime()
+	return j.now.Sub(since) < trialStartTimeout
 }
 
 func (j trialJudge) ofUnplaced(vm *logv1.VM) (blixardv1.TrialResult, string) {
@@ -203,7 +217,7 @@ func (j trialJudge) ofGuest(vm *logv1.VM) (blixardv1.TrialResult, string) {
 		return trialBack, "is healthy"
 	case isUp && vm.Spec.Health == nil && age >= trialSettleTime:
 		return trialBack, "runs, but has no health check"
-	case status.GetFailures() >= trialMaxFailures:
+	case min(status.GetFailures(), status.GetAttempt()) >= trialMaxFailures: // failed downloads count as failures too
 		return trialFailed, "keeps failing: " + cmp.Or(text.Sentence(status.LastFailure.GetMessage()), message)
 	case isLate:
 		return trialFailed, fmt.Sprintf("is not ready after %.0f minutes: %s", trialStartTimeout.Minutes(), message)

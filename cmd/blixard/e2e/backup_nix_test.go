@@ -107,3 +107,34 @@ func TestRestoredFlakeVMNeedsNoSource(t *testing.T) {
 	c.awaitRestoredSystem("old-db", db)
 	c.wantOrders("old-db")
 }
+
+func TestDrillRunsOnlyFlakeVMsWithoutOwnInterfaces(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	dir := c.projectFlake(`
+		blixard = { project = "shop"; vms.web.interfaces = [ { network = "none"; } ]; };
+		nixosConfigurations.web = guest { microvm.mem = 96; microvm.interfaces = [ ]; };
+		nixosConfigurations.mail = guest { microvm.mem = 80; };`, sleepingLines...)
+	c.Must("deploy", "-y", dir)
+	system := c.runnerPath("web")
+	_, sheet := c.enableBackups()
+	orPanic(0, os.RemoveAll(dir))
+
+	production := c.Cluster
+	before, _ := production.VM("web")
+	spare := newCluster(t)
+	spare.Add().Name = "spare" // which has a store of its own
+	c.addNix(spare.Node(1))
+	spare.Node(1).Start().Await()
+	c.attach(spare)
+
+	c.mustPrint([]string{"vm/mail: stays stopped, because its flake declares its own network interfaces", "1 VM came back"},
+		"cluster", "restore", "--trial", sheet)
+	c.awaitRestoredSystem("web", system)
+
+	after, _ := production.VM("web")
+	if after.Status.Phase != logv1.Phase_PHASE_RUNNING || after.Status.Attempt != before.Status.Attempt {
+		t.Errorf("the original has changed from {%v} to {%v}", before.Status, after.Status)
+	}
+}

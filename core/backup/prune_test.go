@@ -14,7 +14,7 @@ import (
 
 // The other decisions of this package are tested with a real state, in core/cluster/backup_schedule_test.go.
 
-// shelf is a repository, together with generation 2 of the cluster "ours". That cluster has only the volume "living".
+// shelf is a repository, together with generation 2 of the cluster "own". That cluster has only the volume "living".
 type shelf struct {
 	State
 	t         *testing.T
@@ -24,7 +24,7 @@ type shelf struct {
 }
 
 func (s *shelf) Meta() *logv1.Meta {
-	return &logv1.Meta{ClusterId: "ours", Generation: 2, Known: []*logv1.KnownHistory{{Generation: 1, Revision: 10}}}
+	return &logv1.Meta{ClusterId: "own", Generation: 2, Known: []*logv1.KnownHistory{{Generation: 1, Revision: 10}}}
 }
 
 func (s *shelf) BackupConfig() *logv1.BackupConfig {
@@ -47,7 +47,7 @@ func day(n int) time.Time { return time.Date(2026, 1, n, 3, 0, 0, 0, time.UTC) }
 func (s *shelf) add(at time.Time, volumes ...string) *logv1.BackupSummary {
 	b := &logv1.BackupSummary{
 		Id: at.Format("Jan2"), Kind: logv1.SubjectKind_SUBJECT_KIND_VM, Uid: "vm", Time: timestamppb.New(at),
-		ClusterId: "ours", Generation: 2, Revision: 1,
+		ClusterId: "own", Generation: 2, Revision: 1,
 	}
 	if len(s.backups) > 0 {
 		b.Revision = s.backups[len(s.backups)-1].Revision + 1
@@ -135,14 +135,14 @@ func TestPruneBesideOtherWriters(t *testing.T) {
 		isAlarm              bool
 		want                 string
 	}{
-		{"a predecessor up to the restored state", "ours", 1, 10, 1, 0, false, "Jan4"},
-		{"the same with a clock that was ahead", "ours", 1, 10, 3, 0, false, "Jan4"},
-		{"a predecessor after that state", "ours", 1, 11, 1, 0, true, "Jan2 Jan4 Jan1"},
-		{"a predecessor that has ended", "ours", 1, 11, 1, 11, false, "Jan4"},
-		{"a successor", "ours", 3, 5, 3, 0, true, "Jan2 Jan4 Jan3"},
-		{"another cluster whose clock is years behind", "theirs", 2, 5, longAgo, 0, true, "Jan2 Jan4 " + day(longAgo).Format("Jan2")},
-		{"a cluster that has ended keeps its backups", "theirs", 1, 5, 1, 5, false, "Jan4 Jan1"},
-		{"a cluster that writes after the confirmation", "theirs", 1, 6, 1, 5, true, "Jan2 Jan4 Jan1"},
+		{"a predecessor up to the restored state", "own", 1, 10, 1, 0, false, "Jan4"},
+		{"the same with a clock that was ahead", "own", 1, 10, 3, 0, false, "Jan4"},
+		{"a predecessor after that state", "own", 1, 11, 1, 0, true, "Jan2 Jan4 Jan1"},
+		{"a predecessor that has ended", "own", 1, 11, 1, 11, false, "Jan4"},
+		{"a successor", "own", 3, 5, 3, 0, true, "Jan2 Jan4 Jan3"},
+		{"another cluster whose clock is years behind", "other", 2, 5, longAgo, 0, true, "Jan2 Jan4 " + day(longAgo).Format("Jan2")},
+		{"a cluster that has ended keeps its backups", "other", 1, 5, 1, 5, false, "Jan4 Jan1"},
+		{"a cluster that writes after the confirmation", "other", 1, 6, 1, 5, true, "Jan2 Jan4 Jan1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := &shelf{t: t, ended: []*logv1.BackupWriter{{ClusterId: c.cluster, Generation: c.generation, Revision: c.confirmed}}}

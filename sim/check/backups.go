@@ -227,7 +227,7 @@ func (ck *backupsChecker) checkReports(w *env, m *world.Machine, state *cluster.
 		// By the clock of this server, the two periods end as much later as a stored time is ahead.
 		delayedSince := since - ck.leadOver(w, m)
 		isDelayed := changedAt > delayedSince || ck.countSince(state, duty.uid, delayedSince) > 0
-		if !w.Excuses(exemption.ClockWasAhead, isDelayed && believedTime(w, m, state, duty) > m.Clock.WallTime(since)) {
+		if !w.Excuses(exemption.ClockWasAhead, isDelayed && acceptedTime(w, m, state, duty) > m.Clock.WallTime(since)) {
 			w.FailRun(BackupReported, "%s (%s, %s) has no backup since %v, and %s does not report that; its status is %v",
 				duty.name, duty.uid, duty.schedule, time.Duration(since), m.Name, state.BackupStatus(duty.uid))
 		}

@@ -10,12 +10,12 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A server believes a stored time that is up to an hour in its future (docs/spec/backup.md#the-schedule). This file bounds
+// A server accepts a stored time that is up to an hour in its future (docs/spec/backup.md#the-schedule). This file bounds
 // the exemption for that: it needs a clock that was really ahead, and such a time in the records of the late subject.
 
 const maxBelievedLead = int64(time.Hour)
 
-// leadOver returns the most by which a clock has been ahead of the present one of a machine, among the leads that it may believe.
+// leadOver returns the most by which a clock has been ahead of the present one of a machine, among the leads that it may accept.
 func (ck *backupsChecker) leadOver(w *env, m *world.Machine) (lead int64) {
 	for _, offset := range ck.wallOffsets {
 		// A time that was too far ahead comes within the hour as the run continues.
@@ -26,8 +26,8 @@ func (ck *backupsChecker) leadOver(w *env, m *world.Machine) (lead int64) {
 	return lead
 }
 
-// believedTime returns the latest time that a machine believes among those on which a duty's schedule depends, in nanoseconds.
-func believedTime(w *env, m *world.Machine, state *cluster.State, duty backupDuty) (latest int64) {
+// acceptedTime returns the latest time that a machine accepts among those on which a duty's schedule depends, in nanoseconds.
+func acceptedTime(w *env, m *world.Machine, state *cluster.State, duty backupDuty) (latest int64) {
 	status := state.BackupStatus(duty.uid)
 	subject, _ := backup.SubjectOf(state, duty.uid)
 	stored := []*timestamppb.Timestamp{
@@ -64,9 +64,9 @@ func (ck *backupsChecker) isPostponed(w *env, state *cluster.State, duty backupD
 			continue
 		}
 
-		believed := believedTime(w, m, state, duty)
-		isAhead := believed > m.Clock.WallTime(w.Now)
-		if isAhead && believed+2*duty.period()+roundTime > m.Clock.WallTime(deadline) {
+		accepted := acceptedTime(w, m, state, duty)
+		isAhead := accepted > m.Clock.WallTime(w.Now)
+		if isAhead && accepted+2*duty.period()+roundTime > m.Clock.WallTime(deadline) {
 			return true
 		}
 	}

@@ -43,7 +43,7 @@ func tryRetention(w *env, r *rand.Rand, state *cluster.State, listed []*logv1.Ba
 	t.config.Settings.Retention = retention
 	t.drawPast(r, []*logv1.BackupSummary{chance.Pick(r, listed...), chance.Pick(r, listed...), chance.Pick(r, listed...)})
 
-	// After a backup of another cluster, "the pruning waits for an admin, whatever the clocks say".
+	// After a backup of another cluster, "the pruning waits for an admin, regardless of the clocks".
 	foreign := proto.CloneOf(chance.Pick(r, t.stored...))
 	foreign.Id = "foreign"
 	foreign.ClusterId = "other"

@@ -121,7 +121,7 @@ type WallJump struct {
 
 func (WallJump) draw(d drawer) Fault {
 	node := d.drawNode()
-	limit := chance.Pick(d.Rand, time.Hour, 1000*time.Hour) // a time that is only a little ahead is believed
+	limit := chance.Pick(d.Rand, time.Hour, 1000*time.Hour) // servers accept a stored time that is only a little ahead
 	by := time.Duration(chance.Uniform(d.Rand, -limit, limit))
 	return WallJump{node, by.Truncate(time.Second)}
 }

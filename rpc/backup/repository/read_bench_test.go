@@ -76,14 +76,14 @@ func compareWithRestic(b *testing.B, line *backuptest.Line, content saved) {
 
 	syncFileSystem(b, b.TempDir())
 	for b.Loop() {
-		theirs := measure("restic", func(dir string) { line.Restic(b, "restore", "--no-lock", "--target", dir, content.snapshot) })
-		ours := measure("blixard", func(dir string) {
+		resticTime := measure("restic", func(dir string) { line.Restic(b, "restore", "--no-lock", "--target", dir, content.snapshot) })
+		blixardTime := measure("blixard", func(dir string) {
 			file, err := os.Create(filepath.Join(dir, "disk"))
 			must(b, err)
 			defer file.Close()
 			content.read(b, openFor(b, line.Target), file)
 		})
-		b.ReportMetric(ours/theirs, "ratio")
+		b.ReportMetric(blixardTime/resticTime, "ratio")
 
 		if os.Getenv("BLIXARD_BENCH_DUMP") != "" && line.BytesPerSecond.Load() != 0 {
 			measure("dump", func(string) {

@@ -26,7 +26,7 @@ func parseProxies(values []string) (proxies []netip.Prefix, _ error) {
 	return proxies, nil
 }
 
-// checkProxies refuses a range with the addresses that hosts give to the visitors whom they pass on.
+// checkProxies refuses a range that contains the source addresses of the visitors that hosts forward.
 func checkProxies(cli *cmdclient.Client, proxies []netip.Prefix) error {
 	if len(proxies) == 0 {
 		return nil

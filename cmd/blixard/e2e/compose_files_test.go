@@ -18,6 +18,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -149,6 +150,7 @@ func TestComposeBuild(t *testing.T) {
 				c.env = append(c.env, "BLIXARD_BUILDER="+builder, "CONTAINERS_STORAGE_CONF="+state+"/conf", "BUILDAH_ISOLATION=chroot")
 			}
 			checkBuilds(t, c, dir+"/shop")
+			checkBuiltImagesExpire(t, c, dir+"/shop")
 		})
 	}
 }
@@ -193,6 +195,32 @@ secrets: {token: {environment: TOKEN}}`)
   job: {build: {context: app, dockerfile_inline: "FROM shop-web\nHEALTHCHECK NONE\nCMD read V </version; echo job $$V"}, depends_on: [web], mem_limit: 32m}`)
 	c.Must("deploy", "--yes", dir) // for the local tag of the base
 	c.expectOutput(`^job 2 t\n$`, "logs", "job")
+}
+
+// checkBuiltImagesExpire continues checkBuilds, which has left two images of web and one of job.
+func checkBuiltImagesExpire(t *testing.T, c *Cluster, dir string) {
+	awaitImages := func(want int, what string) {
+		c.Eventually(3*time.Minute, what, func() error {
+			images := orPanic(c.Client().API.Image.ListImages(testContext(t), &blixardv1.ListImagesRequest{})).Images
+			built := slices.DeleteFunc(images, func(image *blixardv1.Image) bool { return image.Spec.Container == nil })
+			if len(built) != want {
+				return fmt.Errorf("the cluster has %d images, want %d", len(built), want)
+			}
+			return nil
+		})
+	}
+
+	putFile(t, dir+"/.env", "TOKEN=t\nV=3")
+	c.Must("compose", "--project-directory", dir, "build", "web")
+	awaitImages(4, "the new image is stored")
+
+	c.Must("cluster", "settings", "set", "--image-retention", "10s")
+	awaitImages(3, "the image that no VM has used expires")
+
+	c.Must("tag", strings.TrimSpace(c.Must("inspect", "-f", "{{.Config.Image}}", "job")), "job:good")
+	c.Must("compose", "--project-directory", dir, "down")
+	awaitImages(1, "only the image with a user's tag outlives the project")
+	c.Prints([]string{"good"}, "images")
 }
 
 // The test has Debian's Caddy with the settings of the image caddy:2. Caddy uses its internal CA for the name localhost.

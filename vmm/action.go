@@ -262,6 +262,9 @@ type Report struct {
 	BootMiB, MemoryMiB uint64
 	// SustainedMiB is the memory that a live instance has used for minutes, if that exceeds its reservation: see SustainedUse.
 	SustainedMiB uint64
+	// Hypervisor is the one that runs the live instance. For a NixOS VM it can differ from that of the
+	// assignment, because the placement precedes the build that determines the hypervisor.
+	Hypervisor blixardv1.Hypervisor
 	// FromTemplate is set if the live guest has started from a template instead of booting.
 	FromTemplate bool
 	// Restored is the RestoreFrom.Index of the newest restore after which the guest may have run. Such a

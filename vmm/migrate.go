@@ -53,7 +53,7 @@ func (u *Unit) isHandedOver() bool {
 // mustEndBeforeSwitch reports whether the source has a process that must end before the target may run.
 // cloud-hypervisor has no state for a guest that has left: it is an ordinary paused one, which any resume would run.
 func (u *Unit) mustEndBeforeSwitch() bool {
-	return u.Seen.Liveness == Alive && u.Want.GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	return u.Seen.Liveness == Alive && u.Seen.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 }
 
 // isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable

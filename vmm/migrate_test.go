@@ -369,8 +369,10 @@ func TestOnlyLiveAssignedInstanceReportsProgress(t *testing.T) {
 
 // The target may run only after the process of a cloud-hypervisor has ended.
 func TestCloudHypervisorEndsBeforeHandoverIsReported(t *testing.T) {
+	// A flake is placed before its build, so its assignment can name another hypervisor.
 	r := sendingRig(t)
-	r.Want.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	r.Want.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	r.report.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 	r.finishAction(Send, "")
 	r.report.Ready = false
 	r.report.HandedOver = migrationID

@@ -186,6 +186,7 @@ func (g *Guest) describe(report *vmm.Report) {
 	report.Ready = g.Ready && !g.Dying && !g.belongsElsewhere()
 	report.Paused = report.Ready && g.Paused
 	report.DiskFull = report.Paused && g.DiskFull
+	report.Hypervisor = g.Spec.GetHypervisor()
 	report.FromTemplate = report.Ready && g.FromTemplate
 	report.Boot = g.recordedBoot
 	report.Switching = g.Switching

@@ -70,6 +70,7 @@ func (v *vm) describeGuest(report *vmm.Report) {
 
 	report.Switching = v.rec.SwitchProgram != ""
 	report.Pod = v.pod
+	report.Hypervisor = v.rec.Hypervisor
 	report.FromTemplate = v.rec.Template != ""
 	report.BootMiB = v.rec.BootMiB
 	report.MemoryMiB = v.rec.MemoryMiB

@@ -20,7 +20,7 @@ func (tx *tx) resumePruning(op *logv1.ResumePruningOp) *logv1.Response {
 	}
 
 	config := clone(tx.BackupConfig())
-	ended := &logv1.BackupWriter{ClusterId: op.ClusterId, Generation: op.Generation, Revision: op.Revision}
+	ended := &logv1.BackupWriter{ClusterId: op.ClusterId, Generation: op.Generation, Revision: op.WriterRevision}
 	config.EndedWriters = backup.AddWriter(config.EndedWriters, ended)
 	tx.putRecord(backupConfigKey, config)
 

@@ -10,7 +10,7 @@ import (
 )
 
 func (s backupService) ResumePruning(ctx context.Context, req *blixardv1.ResumePruningRequest) (*blixardv1.BackupStatus, error) {
-	op := &logv1.ResumePruningOp{ClusterId: req.ClusterId, Generation: req.Generation, Revision: req.Revision}
+	op := &logv1.ResumePruningOp{ClusterId: req.ClusterId, Generation: req.Generation, WriterRevision: req.WriterRevision}
 	return s.submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ResumePruning{ResumePruning: op}})
 }
 

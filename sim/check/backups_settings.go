@@ -95,7 +95,7 @@ func requestedEnds(old *logv1.BackupConfig, cmd *logv1.Command) map[string]uint6
 	want := endedRevisions(old)
 	if op := cmd.GetResumePruning(); op != nil {
 		key := fmt.Sprint(op.ClusterId, "/", op.Generation)
-		want[key] = max(want[key], op.Revision)
+		want[key] = max(want[key], op.WriterRevision)
 	}
 	return want
 }

@@ -1167,9 +1167,9 @@ type ResumePruningRequest struct {
 	// The generation of that writer.
 	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The revision of that writer. Later backups are not covered.
-	Revision      uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WriterRevision uint64 `protobuf:"varint,4,opt,name=writer_revision,json=writerRevision,proto3" json:"writer_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ResumePruningRequest) Reset() {
@@ -1223,9 +1223,9 @@ func (x *ResumePruningRequest) GetGeneration() uint64 {
 	return 0
 }
 
-func (x *ResumePruningRequest) GetRevision() uint64 {
+func (x *ResumePruningRequest) GetWriterRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.WriterRevision
 	}
 	return 0
 }
@@ -1761,7 +1761,7 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x19\n" +
-	"\bread_all\x18\x03 \x01(\bR\areadAll\"\x90\x01\n" +
+	"\bread_all\x18\x03 \x01(\bR\areadAll\"\x9d\x01\n" +
 	"\x14ResumePruningRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x1d\n" +
@@ -1769,8 +1769,8 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"i\n" +
+	"generation\x12'\n" +
+	"\x0fwriter_revision\x18\x04 \x01(\x04R\x0ewriterRevision\"i\n" +
 	"\fBackupWriter\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +

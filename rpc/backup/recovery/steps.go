@@ -99,7 +99,7 @@ func (r *run) endOldWriters(ctx context.Context, view *cluster.State) error {
 			continue
 		}
 
-		op := &logv1.ResumePruningOp{ClusterId: writer.ClusterId, Generation: writer.Generation, Revision: writer.Revision}
+		op := &logv1.ResumePruningOp{ClusterId: writer.ClusterId, Generation: writer.Generation, WriterRevision: writer.Revision}
 		if _, err := r.Changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_ResumePruning{ResumePruning: op}}); err != nil {
 			return err
 		}

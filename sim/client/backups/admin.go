@@ -45,7 +45,7 @@ func (s *System) drawOp(state *cluster.State) proto.Message {
 	}
 
 	if writer := backup.BlockingWriter(state); writer != nil && s.rand.IntN(2) == 0 {
-		return &logv1.ResumePruningOp{ClusterId: writer.ClusterId, Generation: writer.Generation, Revision: writer.Revision}
+		return &logv1.ResumePruningOp{ClusterId: writer.ClusterId, Generation: writer.Generation, WriterRevision: writer.Revision}
 	}
 
 	switch s.rand.IntN(20) {

@@ -60,6 +60,17 @@ func TestEachChangeOfTheAPIHasACall(t *testing.T) {
 	}
 }
 
+// In each request of the API, the field "revision" is the precondition Command.if_revision.
+func TestNoOperationUsesTheNameOfThePrecondition(t *testing.T) {
+	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
+	for i := range ops.Len() {
+		op := ops.Get(i).Message()
+		if op.Fields().ByName("revision") != nil {
+			t.Errorf("%s has the field \"revision\": name it after the object whose revision it is", op.Name())
+		}
+	}
+}
+
 func TestCallLeavesOutWhatItsRequestLacks(t *testing.T) {
 	stop := &logv1.Command{IfUid: "1-7", Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "pod", Container: "db"}}}
 	want := &blixardv1.StopVMRequest{Name: "pod/db", Uid: "1-7"}

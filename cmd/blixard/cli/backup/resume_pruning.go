@@ -39,7 +39,7 @@ func (*resumePruningCmd) Run(cli *cmdclient.Client) error {
 	}
 
 	return cli.RunChange(func(id string) error {
-		req := &blixardv1.ResumePruningRequest{RequestId: id, ClusterId: writer.ClusterId, Generation: writer.Generation, Revision: writer.Revision}
+		req := &blixardv1.ResumePruningRequest{RequestId: id, ClusterId: writer.ClusterId, Generation: writer.Generation, WriterRevision: writer.Revision}
 		status, err := cli.API.Backup.ResumePruning(cli.Context(), req)
 		if err != nil {
 			return err

@@ -922,12 +922,12 @@ func (x *BackupWriter) GetRevision() uint64 {
 
 // ResumePruningOp adds a writer to BackupConfig.ended_writers. The fields are those of BackupWriter.
 type ResumePruningOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId      string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Generation     uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	WriterRevision uint64                 `protobuf:"varint,3,opt,name=writer_revision,json=writerRevision,proto3" json:"writer_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ResumePruningOp) Reset() {
@@ -974,9 +974,9 @@ func (x *ResumePruningOp) GetGeneration() uint64 {
 	return 0
 }
 
-func (x *ResumePruningOp) GetRevision() uint64 {
+func (x *ResumePruningOp) GetWriterRevision() uint64 {
 	if x != nil {
-		return x.Revision
+		return x.WriterRevision
 	}
 	return 0
 }
@@ -1690,14 +1690,14 @@ const file_blixard_log_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"l\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"y\n" +
 	"\x0fResumePruningOp\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x9c\x01\n" +
+	"generation\x12'\n" +
+	"\x0fwriter_revision\x18\x03 \x01(\x04R\x0ewriterRevision\"\x9c\x01\n" +
 	"\x0eBackupActivity\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x129\n" +

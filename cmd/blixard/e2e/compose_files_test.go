@@ -211,14 +211,14 @@ func checkBuiltImagesExpire(t *testing.T, c *Cluster, dir string) {
 	}
 
 	putFile(t, dir+"/.env", "TOKEN=t\nV=3")
-	c.Must("compose", "--project-directory", dir, "build", "web")
+	c.Must("compose", "-f", dir+"/compose.yaml", "-f", dir+"/compose.override.yaml", "build", "web")
 	awaitImages(4, "the new image is stored")
 
 	c.Must("cluster", "settings", "set", "--image-retention", "10s")
 	awaitImages(3, "the image that no VM has used expires")
 
 	c.Must("tag", strings.TrimSpace(c.Must("inspect", "-f", "{{.Config.Image}}", "job")), "job:good")
-	c.Must("compose", "--project-directory", dir, "down")
+	c.Must("compose", "-p", "shop", "down")
 	awaitImages(1, "only the image with a user's tag outlives the project")
 	c.Prints([]string{"good"}, "images")
 }

@@ -36,7 +36,7 @@ test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => 
 
     await web.button("Show plan").click();
     await expect(web.row("Plan", "job")).toContainText("vcpus");
-    await cluster.run("deploy --down --project shop --yes");
+    await cluster.run("project delete shop --yes");
     await web.button("Deploy").click();
     await expect(page.getByRole("alert")).toContainText("the plan has changed");
     expect(await cluster.run("vm list -o name")).toBe("other");

@@ -164,7 +164,7 @@ test("a project has links, containers and backups, and gets older data back", as
     await expect(web.row("Backups", "Whole VM")).toContainText(pod);
     await web.audit();
 
-    await cluster.run("deploy --down --volumes --yes --project shop");
+    await cluster.run("project delete --volumes --yes shop");
     await web.button("Show them").click();
     await web.row("Deleted volumes and VMs", pod).getByRole("button").click();
     await web.field("Backup").selectOption({ index: 1 });

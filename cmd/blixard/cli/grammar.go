@@ -9,6 +9,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/composecmd"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/ingress"
+	"github.com/blixard/blixard/cmd/blixard/cli/projectcmd"
+	"github.com/blixard/blixard/cmd/blixard/cli/statuscmd"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/cli/webcmd"
@@ -70,6 +72,8 @@ type rootCmd struct {
 
 	Deploy     deploy.Cmd          `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
 	Compose    composecmd.Cmd      `cmd:"" group:"Resources:" help:"Run the commands of Docker Compose: up, run, exec, logs, ..."`
+	Project    projectcmd.Cmd      `cmd:"" group:"Resources:" help:"List, roll back or delete projects."`
+	Status     statuscmd.Cmd       `cmd:"" group:"Resources:" help:"Show whether nodes, projects and backups are healthy. Exits with 7 for a problem."`
 	VM         vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, migrate, console, ..."`
 	Node       nodeCmd             `cmd:"" group:"Resources:" help:"Manage machines: list, invite, drain, remove, ..."`
 	Events     cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`

@@ -23,6 +23,9 @@ const schemaFile = "../../../docs/reference/output.schema.json"
 func TestOutputMatchesSchema(t *testing.T) {
 	// Empty messages have all lists and fields, too.
 	for command, schema := range outputSchemas() {
+		if schema.Ref == nil { // the output is not a message
+			continue
+		}
 		name := protoreflect.FullName("blixard.v1." + path.Base(schema.Ref.Location))
 		messageType, err := protoregistry.GlobalTypes.FindMessageByName(name)
 		if err != nil {

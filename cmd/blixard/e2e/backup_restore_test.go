@@ -221,7 +221,7 @@ func TestBackupRestoreAndVerifyOfAComposeProject(t *testing.T) {
 	c.AwaitOutput("shop_data", "disk", "list", "--orphaned")
 
 	// Only the repository has the VMs, the volume, the network, the secret and the image now.
-	c.Must("deploy", "--project", "shop", "--down", "--volumes", "--yes")
+	c.Must("project", "delete", "shop", "--volumes", "--yes")
 	c.mustEventually("image", "delete", image)
 	c.awaitOutput("^old-data\n$", "volume", "list", "-o", "name")
 	t.Log(c.Must("backup", "restore", "shop", "--at", good))

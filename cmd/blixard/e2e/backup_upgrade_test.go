@@ -89,7 +89,7 @@ func TestFilesOfAProjectOutliveItsCluster(t *testing.T) {
 	old.expectOutput(`^shop_deployed-files.2\nshop_deployed-files.3\n$`, "secret", "list", "-o", "name")
 
 	for range 2 { // a second rollback changes nothing
-		old.Must("deploy", "-y", "--rollback", dir)
+		old.Must("project", "rollback", "-y", dir)
 		old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
 	}
 
@@ -99,15 +99,15 @@ func TestFilesOfAProjectOutliveItsCluster(t *testing.T) {
 	old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
 	file := dir + "/web.blixard.yaml"
 	putFile(t, file, "update_config: {failure_action: pause}\n"+string(orPanic(os.ReadFile(file))))
-	old.Fails(failure.ExitError, []string{"--rollback"}, "deploy", "-y", dir)
+	old.Fails(failure.ExitError, []string{"blixard project rollback shop"}, "deploy", "-y", dir)
 	old.expectOutput(`V: bad`, "backup", "files", "shop", "--deployed")
-	old.Must("deploy", "-y", "--rollback", dir)
+	old.Must("project", "rollback", "-y", dir)
 	old.expectOutput(`V: first-sesame`, "backup", "files", "shop", "--deployed")
 
 	old.AwaitOutput("reads the files of the project shop", "events")
 	_, sheet := old.enableBackups()
 
-	old.Must("deploy", "-y", "--down", "--volumes", dir)
+	old.Must("project", "delete", "-y", "--volumes", dir)
 	old.expectOutput(`^$`, "secret", "list", "-o", "name")
 	old.Fails(failure.ExitNotFound, []string{"has no files"}, "backup", "files", "shop", "--deployed")
 	old.Fails(failure.ExitNotFound, []string{"name one of web.blixard.yaml"}, "backup", "files", "shop", ".env")

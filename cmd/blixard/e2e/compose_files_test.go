@@ -102,7 +102,7 @@ func TestComposeKeysReachTheGuest(t *testing.T) {
 	t.Log(c.Must("deploy", dir))
 	c.expectOutput(`^twosecondseed$`, "exec", "app", "cat", "/site/a", "/etc/app/text", "/seed/a", "/var/mail/a")
 	c.expectOutput(`terminal\s+got USR1`, "logs", "app")
-	c.Must("deploy", dir, "--rollback")
+	c.Must("project", "rollback", dir)
 	c.expectOutput(`^onefirst$`, "exec", "app", "cat", "/site/a", "/etc/app/text")
 }
 
@@ -120,7 +120,7 @@ func TestComposeMountKeepsTheFormWithItsData(t *testing.T) {
 	local := slices.Concat(c.env, []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TOKEN="})
 	write("db", "./a")
 	c.mustPrint([]string{"a is copied into the volume"}, "deploy", dir)
-	c.Must("deploy", dir, "--down")
+	c.Must("project", "delete", dir)
 	c.env = local
 	c.mustPrint([]string{"a is in the volume"}, "deploy", dir, "--dry-run")
 	putFile(t, dir+"/a/table", "as written through a live share")
@@ -255,7 +255,7 @@ func TestComposeRecipeForHTTPS(t *testing.T) {
 		return nil
 	}
 	c.Eventually(bootTimeout, "the page arrives", get)
-	c.Must("deploy", dir, "--down")
+	c.Must("project", "delete", dir)
 	c.Must("deploy", dir)
 	c.Eventually(bootTimeout, "the volume has kept the CA", get)
 }
@@ -313,7 +313,8 @@ func TestComposeFollowsProfilesEnvFilesAndMovedTags(t *testing.T) {
 	release("2")
 	deploy("1")
 	deploy("2", "--pull")
-	deploy("1", "--rollback")
+	c.Must("project", "rollback", "shop")
+	c.expectOutput("^1\n$", "exec", "web", "sh", "-c", "echo $V")
 	putFile(t, dir+"/prod.env", "PULL=always\nIMAGE="+release("3"))
 	deploy("3")
 }

@@ -79,9 +79,9 @@ func TestBrokenConfigurationIsNoRemovedVM(t *testing.T) {
 		t.Errorf("the plan:\n%s", plan)
 	}
 
-	c.Must("deploy", "-y", "--down", c.projectFlake(`blixard.project = "shop"; nixosConfigurations = throw "not needed";`))
+	c.Must("project", "delete", "-y", c.projectFlake(`blixard.project = "shop"; nixosConfigurations = throw "not needed";`))
 	if names := c.Must("vm", "list", "-o", "name"); names != "" {
-		t.Errorf("after --down: %q", names)
+		t.Errorf("after the deletion: %q", names)
 	}
 }
 
@@ -130,8 +130,10 @@ func TestRepeatedDeployReplacesLostDerivation(t *testing.T) {
 	c.Must("deploy", "-y", dir)
 
 	// A project without a name is found through its flake.
-	c.Must("deploy", "-y", "--down", dir)
+	c.mustPrint([]string{"- running(1) " + dir + "/flake.nix"}, "project", "list")
+	c.mustPrint([]string{"Projects: 1 "}, "status")
+	c.Must("project", "delete", "-y", dir)
 	if names := c.Must("vm", "list", "-o", "name"); names != "" {
-		t.Errorf("after --down: %q", names)
+		t.Errorf("after the deletion: %q", names)
 	}
 }

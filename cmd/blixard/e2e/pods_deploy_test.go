@@ -81,7 +81,7 @@ func TestSharedDirectoryStaysOneThroughUnshareAndSplit(t *testing.T) {
 	c.expectOutput(`^local\nlive\ncopied\n$`, "exec", "b", "cat", "/sub/log")
 
 	t.Log("the volume stands for the directory without any VM")
-	c.Must("deploy", dir, "--down")
+	c.Must("project", "delete", dir)
 	c.mustPrint([]string{"data/sub is in the volume"}, "deploy", dir, "--dry-run")
 	writeSmallServices(t, dir, "a volumes: ['./data/new:/new']")
 	c.Fails(failure.ExitConflict, []string{"data/new begins with the local files"}, "deploy", dir)
@@ -103,14 +103,14 @@ func TestPodIsRolledBack(t *testing.T) {
 
 	writeSmallServices(t, dir, "a environment: [V=2]", other, "c x-blixard: {pod: a}")
 	t.Log(c.Must("deploy", dir))
-	t.Log(c.Must("deploy", dir, "--rollback"))
+	t.Log(c.Must("project", "rollback", dir))
 	c.Prints([]string{"V=1"}, "exec", "a", "env")
 
 	writeSmallServices(t, dir, "a command: [sh, -c, 'echo broken; exit 3']", other)
 	t.Log(c.Fails(failure.ExitError, []string{"| broken", "a-pod/a was rolled back"}, "deploy", dir))
 	c.Prints([]string{"V=1"}, "exec", "a", "env")
 	c.Must("exec", "b", "cat", "/mark")
-	t.Log(c.Must("deploy", dir, "--down"))
+	t.Log(c.Must("project", "delete", dir))
 }
 
 func TestSpecFilesFormAndDescribePods(t *testing.T) {

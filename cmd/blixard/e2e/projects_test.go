@@ -133,7 +133,7 @@ func TestOrphanedDiskOfAProjectIsForAdmins(t *testing.T) {
 	putFile(t, dir+"/db.blixard.yaml", "name: db\nprocess: {argv: [/bin/sh, -c, 'echo orders >data; echo written; exec sleep 1000']}\n")
 	c.Must("deploy", "-y", dir)
 	c.AwaitOutput("written", "logs", "db")
-	c.Must("deploy", dir, "--down")
+	c.Must("project", "delete", dir)
 	c.AwaitOutput("n1/", "disk", "list", "--orphaned", "-o", "name")
 	disk := strings.TrimSpace(c.Must("disk", "list", "--orphaned", "-o", "name"))
 

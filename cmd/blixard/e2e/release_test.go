@@ -156,7 +156,7 @@ func continueStoredCluster(c *Cluster) {
 	project := c.path(storedProjects, "notes")
 	c.awaitProcessOf("diary")
 	c.Must("deploy", "--dry-run", "--exit-code", project)
-	c.Must("deploy", "-y", "--rollback", project)
+	c.Must("project", "rollback", "-y", project)
 	c.awaitDiary("diary", "diary: one two one.")
 }
 

@@ -23,9 +23,9 @@ func TestRolloutOfFlakeReplicasOrphansDisks(t *testing.T) {
 	}
 	c.mustPrint([]string{"db-1 has booted on n1. db-2 has booted on n1."}, "deploy", "-y", flake(2, ""))
 	c.mustPrint([]string{"2 replicas, one at a time"}, "deploy", "-y", flake(2, "mem = 128;"))
-	c.Must("deploy", "--rollback", "--project", "shop")
+	c.Must("project", "rollback", "shop")
 	c.mustPrint([]string{"db changed replicas 2 → 1 delete 1; its disks are orphaned"}, "deploy", "-y", flake(1, ""))
-	c.Must("deploy", "--down", "--volumes", "-y", "--project", "shop")
+	c.Must("project", "delete", "--volumes", "-y", "shop")
 	if left := c.Must("disk", "list", "--orphaned"); !strings.Contains(left, "db-2") || strings.Contains(left, "db-1") {
 		t.Errorf("the orphaned disks:\n%s", left)
 	}
@@ -86,7 +86,7 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	}
 	t.Logf("All %d confirmed records are there. Time without service: %.1f s", confirmed, silence.Seconds())
 
-	c.Must("deploy", "--down", "--project", "shop", "-y")
+	c.Must("project", "delete", "shop", "-y")
 	c.Eventually(time.Minute, "the disk with copies is orphaned", func() error {
 		if r := c.Run("disk", "list", "--orphaned"); !regexp.MustCompile(` db +data\.img `).MatchString(r.out) {
 			return fmt.Errorf("%v", r)

@@ -45,9 +45,9 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	c.expectStarts("web-1 3/3, web-2 1/1", "web-1", "web-2")
 	c.Fails(failure.ExitConflict, []string{"has no live share"}, "vm", "unshare", "web-1")
 
-	c.mustPrint([]string{"shop-data is no longer used, and is kept", "web-2 deleted"}, "deploy", dir, "--down")
-	c.Fails(failure.ExitConflict, []string{"shop-data is deleted", "--yes"}, "deploy", "--project", "shop", "--down", "--volumes")
-	c.Must("deploy", "--project", "shop", "--down", "--volumes", "--yes")
+	c.mustPrint([]string{"shop-data is no longer used, and is kept", "web-2 deleted"}, "project", "delete", dir)
+	c.Fails(failure.ExitConflict, []string{"shop-data is deleted", "--yes"}, "project", "delete", "shop", "--volumes")
+	c.Must("project", "delete", "shop", "--volumes", "--yes")
 	c.expectOutput(`^$`, "volume", "list", "-o", "name")
 }
 
@@ -113,8 +113,8 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"has the lock project/shop"}, "deploy", dir, "--timeout", "3s")
 	c.mustPrint([]string{"web changed process.env.V"}, "deploy", "-y", dir, "--timeout", "3m")
 	c.expectStarts("web-1 2/2, web-2 2/2, web-3 2/2", "web-1", "web-2", "web-3")
-	c.mustPrint([]string{"3 replicas, one at a time"}, "deploy", dir, "--rollback")
-	c.mustPrint([]string{"Nothing to change."}, "deploy", dir, "--rollback")
+	c.mustPrint([]string{"3 replicas, one at a time"}, "project", "rollback", dir)
+	c.mustPrint([]string{"Nothing to change."}, "project", "rollback", dir)
 
 	writeWorkers(t, copied, "one", 4)
 	c.Fails(failure.ExitConflict, []string{"was last deployed by", dir, "--yes"}, "deploy", copied)
@@ -150,29 +150,29 @@ func TestComposeCommandsOnTerminal(t *testing.T) {
     healthcheck: {test: "[ $V != bad ]", interval: 1s}
     deploy: {replicas: 2, update_config: {failure_action: pause}}
 `)
-	questions := map[string]string{"": "Deploy", "--rollback": "Roll back", "--down": "Delete the project shop"}
-	deploy := func(version, answer string, code int, flags ...string) {
+	questions := map[string]string{"deploy": "Deploy", "project rollback .": "Roll back", "project delete .": "Delete the project shop"}
+	deploy := func(version, answer string, code int, command string) {
 		t.Helper()
 		putFile(t, dir+"/.env", "V="+version)
-		s := open(append([]string{"deploy"}, flags...)...)
-		plan := s.expect("", `(?s)^.*web .*`+questions[strings.Join(flags, " ")]+`\? \[y/N\] `)[0]
+		s := open(strings.Fields(command)...)
+		plan := s.expect("", `(?s)^.*web .*`+questions[command]+`\? \[y/N\] `)[0]
 		s.expectExit(answer+"\n", code)
 		<-s.ended
 		t.Log(plan + s.text)
 	}
-	deploy("one", "", failure.ExitError)
+	deploy("one", "", failure.ExitError, "deploy")
 	c.expectOutput(`^$`, "ps", "-aq")
-	deploy("one", "y", 0)
+	deploy("one", "y", 0, "deploy")
 	logs := open("logs", "-f", "--project", "shop")
-	deploy("two", "y", 0)
+	deploy("two", "y", 0, "deploy")
 	logs.expect("", `web-2.* version two`)
-	deploy("bad", "y", failure.ExitError)
+	deploy("bad", "y", failure.ExitError, "deploy")
 	c.expectStarts("web-1 3/3, web-2 2/2", "web-1", "web-2")
 	logs.expect("", `web-1.* version bad`)
-	deploy("bad", "y", 0, "--rollback")
+	deploy("bad", "y", 0, "project rollback .")
 	logs.expect("", `web-1.* version two`)
 	c.expectOutput(`^web-\d\nweb-\d\n$`, "ps", "-q", "--project", "shop")
-	deploy("two", "y", 0, "--down")
+	deploy("two", "y", 0, "project delete .")
 	c.expectOutput(`^$`, "ps", "-aq")
 }
 
@@ -213,13 +213,13 @@ secrets: {key: {file: key.txt}}
 	c.awaitOutput(`^abab$`, "exec", "app", "cat", "/notes/log", "/cache/log")
 	c.Must("vm", "unshare", "app")
 	c.awaitOutput(`^abb$`, "exec", "app", "cat", "/notes/log")
-	c.Fails(failure.ExitConflict, []string{"live share"}, "deploy", dir, "--rollback")
+	c.Fails(failure.ExitConflict, []string{"live share"}, "project", "rollback", dir)
 	c.mustPrint([]string{"app survives the loss of a host: its data have 2 copies"}, "deploy", dir)
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
 	c.Await("app", time.Minute, "has copies", func(vm *logv1.VM, _ string) bool { return vm.Spec.Copies == 2 })
 	c.Prints([]string{"can take over with all its data"}, "vm", "explain", "app")
 
-	c.mustPrint([]string{"network shop_default removed"}, "deploy", dir, "--down")
+	c.mustPrint([]string{"network shop_default removed"}, "project", "delete", dir)
 	c.expectOutput(`^$`, "secret", "list", "-o", "name")
 	c.Must("deploy", dir)
 	c.awaitOutput(`^abbbbabbbb$`, "exec", "app", "cat", "/notes/log", "/cache/log")

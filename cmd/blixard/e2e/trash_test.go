@@ -82,7 +82,7 @@ func TestDirectoryReturnsFromTrashIntoVMOnAnotherHost(t *testing.T) {
 	c.Must("restart", "db")
 	c.awaitOutput(`start 2\s*$`, "logs", "--no-saved", "db")
 	c.Must("node", "cordon", c.HostOf("db").Name)
-	c.Must("deploy", "-y", "--down", "--volumes", dir)
+	c.Must("project", "delete", "-y", "--volumes", dir)
 
 	deleted := c.awaitInTrash("directory")
 	c.Fails(failure.ExitNotFound, []string{"deploy or create the VM again"}, "disk", "restore", deleted)

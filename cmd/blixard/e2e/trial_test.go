@@ -117,6 +117,7 @@ func TestDrillLeavesProductionAlone(t *testing.T) {
 	checkTrial()
 	spare.Prints([]string{"vm/db: is healthy", "vm/script: stays stopped"}, "cluster", "restore")
 	spare.Prints([]string{"is a trial"}, "cluster", "status")
+	spare.mustPrint([]string{"is a trial", "A trial makes no backups"}, "status")
 
 	t.Log("a VM of the trial can get its backup again")
 	spare.Must("backup", "restore", "-y", "vm/db")

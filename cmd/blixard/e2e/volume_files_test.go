@@ -145,7 +145,7 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 		t.Error("the local directory lacks the service's file")
 	}
 	c.Must("deploy", dir, "--dry-run", "--exit-code")
-	c.Fails(failure.ExitConflict, []string{"would return to a volume"}, "deploy", dir, "--rollback")
+	c.Fails(failure.ExitConflict, []string{"would return to a volume"}, "project", "rollback", dir)
 }
 
 // The cluster has neither image yet, as at each first deploy.

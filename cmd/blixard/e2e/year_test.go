@@ -75,7 +75,7 @@ func TestAYearInService(t *testing.T) {
 	}
 
 	t.Log("the data have survived, and so has the image for a rollback")
-	y.Must("deploy", "-y", "-p", "shop", "--rollback", "-f", y.composeFile)
+	y.Must("project", "rollback", "-y", "shop")
 	versions := slices.Compact(strings.Fields(y.Must("exec", "app", "cat", "/data/versions")))
 	if len(versions) != 21 || versions[20] != "19" {
 		t.Errorf("these versions have run: %v", versions)

@@ -21,7 +21,7 @@ func testPod(m machine) {
 	m.ensureImage()
 	m.forEachHypervisor(func(m machine, hypervisor string) {
 		m.run("mkdir -p /root/site; echo '" + fmt.Sprintf(twoServers, hypervisor) + "' >/root/site/compose.yaml")
-		defer m.run("blixard deploy --yes --down --volumes /root/site")
+		defer m.run("blixard project delete --yes --volumes /root/site")
 		m.run("blixard deploy --yes /root/site")
 
 		m.await("^hello$", fetch("127.0.0.1", 8082))

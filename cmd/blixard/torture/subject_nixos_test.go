@@ -32,7 +32,7 @@ func (s *nixOSSubject) create() {
 }
 
 func (s *nixOSSubject) remove() {
-	s.insist("deploy", "--yes", "--down", "--volumes", s.flake)
+	s.insist("project", "delete", "--yes", "--volumes", s.flake)
 	s.insist("network", "delete", "-y", e2e.NixOSVM)
 }
 

@@ -30,7 +30,7 @@ func (s *podSubject) create() {
 
 func (s *podSubject) remove() {
 	s.await("the deletion of the pod", func() error {
-		return s.blixard(e2e.BootTimeout, "deploy", "--yes", "--down", "--volumes", e2e.LedgerProject).asError()
+		return s.blixard(e2e.BootTimeout, "compose", "-f", e2e.LedgerProject+"/compose.yaml", "down", "--yes", "--volumes").asError()
 	})
 }
 

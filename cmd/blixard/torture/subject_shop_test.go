@@ -51,8 +51,8 @@ func (s *shopSubject) create() {
 }
 
 // deployCommand returns a deploy with a new version of web.
-func (s *shopSubject) deployCommand(timeout time.Duration, flags ...string) *exec.Cmd {
-	cmd := s.command(s.machines, timeout, append([]string{"deploy", "--yes", "-f", "testdata/compose.yaml"}, flags...)...)
+func (s *shopSubject) deployCommand(timeout time.Duration) *exec.Cmd {
+	cmd := s.command(s.machines, timeout, "deploy", "--yes", "-f", "testdata/compose.yaml")
 	cmd.Env = append(cmd.Env, fmt.Sprint("VERSION=", s.version.Add(1)))
 	return cmd
 }
@@ -78,7 +78,7 @@ func (s *shopSubject) deleteReplacedLayers() error {
 func (s *shopSubject) remove() {
 	s.await("the list of orphaned disks", s.deleteReplacedLayers)
 	s.await("the deletion of the shop", func() error {
-		return s.runCommand(s.deployCommand(e2e.BootTimeout, "--down", "--volumes")).asError()
+		return s.blixard(e2e.BootTimeout, "compose", "-f", "testdata/compose.yaml", "down", "--yes", "--volumes").asError()
 	})
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -101,6 +102,8 @@ var printed = map[string]proto.Message{
 	"pause":                  &blixardv1.VM{},
 	"port":                   &blixardv1.VM{},
 	"ps":                     &blixardv1.ListVMsResponse{},
+	"project delete":         &blixardv1.DeployPlan{},
+	"project rollback":       &blixardv1.DeployPlan{},
 	"pull":                   &blixardv1.Image{},
 	"rehearse":               &blixardv1.RehearseLossResponse{},
 	"restart":                &blixardv1.VM{},
@@ -233,6 +236,9 @@ func outputSchema() []byte {
 	commands := object{}
 	for _, name := range slices.Sorted(maps.Keys(printed)) {
 		commands[name] = s.messageSchema(printed[name].ProtoReflect().Descriptor())
+	}
+	for name, value := range printedValues {
+		commands[name] = typeSchema(reflect.TypeOf(value))
 	}
 	b, err := json.MarshalIndent(object{
 		"$schema": "https://json-schema.org/draft/2020-12/schema", "title": "The output of blixard COMMAND -o json, by COMMAND",

@@ -39,7 +39,7 @@ func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys
 func (r *reader) convertProject() {
 	model := r.model
 	if len(model.Services) == 0 && len(r.Inactive) == 0 {
-		r.refuse(r.locate("services"), "the file has no service", "add one, or use 'blixard deploy --down'")
+		r.refuse(r.locate("services"), "the file has no service", "add one, or use 'blixard project delete NAME'")
 	}
 
 	for _, name := range sortedKeys(model.Services) {

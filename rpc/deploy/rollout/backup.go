@@ -46,7 +46,7 @@ func (p *Plan) planBackupOf(c *Change) error {
 		return nil
 	}
 
-	// A new VM may also change existing data, as after --down.
+	// A new VM may also change existing data, as after the deletion of its project.
 	old := c.Before.GetSpec()
 	for _, volume := range p.cluster.Volumes {
 		switch {

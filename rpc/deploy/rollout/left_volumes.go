@@ -7,7 +7,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// The old VM of a replica shows which volumes have its data. After --down there is none, so the volumes must show that themselves.
+// The old VM of a replica shows which volumes have its data. After the deletion of a project there is none, so the volumes must show that themselves.
 
 // unnamedAnnotation has REPLICA:PATH for an unnamed volume.
 const unnamedAnnotation = "blixard/unnamed"

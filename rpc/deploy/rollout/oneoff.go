@@ -160,7 +160,7 @@ func MakeOneOff(spec *blixardv1.VMSpec) {
 }
 
 // OneOffAnnotations returns the annotations for a one-off VM with a name. As in Compose, it then counts as a service
-// that the source no longer has, so --prune and --down delete it.
+// that the source no longer has, so --prune and the deletion of the project delete it.
 func (p *Plan) OneOffAnnotations(name string) map[string]string {
 	return Record{Service: name, Replica: 1, OneOff: true}.annotate(nil)
 }

@@ -237,7 +237,7 @@ func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 	c.expect(shop(service("renamed", "d:1", "data")), Options{Prune: true}, "-db-1 +renamed up:renamed -db-2")
 }
 
-// Seed 94: a deploy just after --down --volumes has failed, because the old volume still had the name.
+// Seed 94: a deploy just after a deletion with --volumes has failed, because the old volume still had the name.
 func TestDownWaitsForDeletedVolumes(t *testing.T) {
 	c := newFake(t, 1)
 	f := shop(service("db", "d:1", "data"))

@@ -375,7 +375,7 @@ func (r *Rollout) RollbackCommand() string {
 	name := r.plan.Project.Name
 	isRegrouped := slices.ContainsFunc(r.plan.Changes(), func(c *Change) bool { return c.isInRelease() && c.record.Regrouped })
 	if len(r.left) > 0 && name != "" && !isRegrouped {
-		return "blixard deploy --rollback --project " + name
+		return "blixard project rollback " + name
 	}
 
 	var commands []string

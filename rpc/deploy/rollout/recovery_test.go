@@ -138,12 +138,12 @@ func TestRollbackStopsWhenAnotherReplicaIsDown(t *testing.T) {
 		"an untouched replica goes down": {
 			breakage: breakage{unhealthy: []string{"web-2"}, lost: "web-3"},
 			want:     []string{"web-2"},
-			command:  "blixard deploy --rollback --project shop",
+			command:  "blixard project rollback shop",
 		},
 		"a unit of an untouched replica fails": {
 			breakage: breakage{unhealthy: []string{"web-2"}, degraded: "web-3"},
 			want:     []string{"web-2"},
-			command:  "blixard deploy --rollback --project shop",
+			command:  "blixard project rollback shop",
 		},
 		"replicas that are down don't hold each other back": {
 			breakage:    breakage{unhealthy: []string{"web-1", "web-2"}},
@@ -212,7 +212,7 @@ func TestInterruptedRecoveryNamesTheWayBack(t *testing.T) {
 
 	r, _ := c.rollOut(shop(service("web", "w:2")), Options{}, breakage{unhealthy: []string{"web"}, interrupts: true})
 	r.AbandonRecovery()
-	const want = "blixard deploy --rollback --project shop"
+	const want = "blixard project rollback shop"
 	if got := r.RollbackCommand(); got != want {
 		t.Errorf("the command is %q, want %q", got, want)
 	}

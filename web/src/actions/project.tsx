@@ -13,7 +13,7 @@ export function rollBackProject(project: string, lastDeploy: number) {
     effect:
       "The VMs of the last deploy return to their earlier specs, one at a time. " +
       "Volumes keep their data: for older data, restore a backup.",
-    command: () => ["deploy", "--rollback", "--project", project],
+    command: () => ["project", "rollback", project],
 
     async plan(_, options) {
       const { plan, obstacle } = await api.web.planDeploy({ source }, options);

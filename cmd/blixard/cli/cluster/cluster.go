@@ -60,11 +60,11 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 	if err := printCluster(cli, cluster); err != nil {
 		return err
 	}
-	return requireQuorum(cluster)
+	return RequireQuorum(cluster)
 }
 
-// requireQuorum returns an error unless the node that has returned a status is part of a working cluster.
-func requireQuorum(cluster *blixardv1.Cluster) error {
+// RequireQuorum returns an error unless the node that has returned a status is part of a working cluster.
+func RequireQuorum(cluster *blixardv1.Cluster) error {
 	if cluster.GetId() == "" {
 		return &failure.Failure{
 			Code: failure.ExitConflict,

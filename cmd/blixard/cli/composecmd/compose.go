@@ -35,6 +35,7 @@ type Cmd struct {
 	Exec    execCmd    `cmd:"" docker:"" help:"Run a command in a running service."`
 	Logs    logsCmd    `cmd:"" docker:"" help:"Show the output of services."`
 	Ps      psCmd      `cmd:"" docker:"" help:"List the VMs of services."`
+	Ls      lsCmd      `cmd:"" help:"List running projects."`
 	Cp      copyCmd    `cmd:"" docker:"" help:"Copy files to or from one VM of a service."`
 	Port    portCmd    `cmd:"" docker:"" help:"Show the published port of a service."`
 	Start   startCmd   `cmd:"" docker:"" names:"" help:"Start stopped services."`

@@ -34,8 +34,6 @@ type Cmd struct {
 	DryRun   bool `help:"Show the plan, and change no VM."`
 	ExitCode bool `help:"With --dry-run: exit with 9 if the deploy would change something."`
 	Backup   bool `help:"First back up the VMs with data that the deploy changes."`
-	Rollback bool `help:"Return the VMs that the last deploy has changed to their earlier specs."`
-	Down     bool `help:"Delete the project's VMs, networks and secrets. Volumes and disks are kept."`
 	Prune    bool `aliases:"remove-orphans" help:"Delete the VMs of services that are no longer in the source."`
 	Volumes  bool `help:"Also delete the project's unused volumes, and the disks of deleted VMs."`
 	cmdclient.PurgeFlag
@@ -53,40 +51,45 @@ type Cmd struct {
 	EnvFile   []string `sep:"none" placeholder:"FILE" help:"File with variables for the compose file (default .env). Repeatable." predictor:"file"`
 	AllowPath []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
 
-	TakeOver         string        `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
-	Unshare          []string      `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
-	BuildHere        bool          `help:"Build the VMs of a flake on this machine, and send the hosts the results. With --dry-run, show what they change."`
-	Reboot           bool          `help:"Restart each changed NixOS VM, even if it could switch without a reboot."`
-	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake or --build-here (default: found in PATH)." predictor:"file"`
-	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
-	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
-	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with failed units."`
+	TakeOver  string   `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
+	Unshare   []string `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
+	BuildHere bool     `help:"Build the VMs of a flake on this machine, and send the hosts the results. With --dry-run, show what they change."`
+	Nix       string   `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake or --build-here (default: found in PATH)." predictor:"file"`
+	BootFlags
 	cmdclient.ReuseFlag
 
 	// flakeHost is the part of the argument after a '#'.
 	flakeHost string
+	// down and rollback make the command a deletion or a rollback. With needsProject, these fail for an unknown project.
+	down, rollback, needsProject bool
 	// These are set by 'blixard compose'.
 	keepsDirectories bool
 	up               UpOptions
 }
 
+// BootFlags are the flags for the restart of NixOS guests.
+type BootFlags struct {
+	Reboot           bool          `help:"Restart each changed NixOS VM, even if it could switch without a reboot."`
+	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
+	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
+	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with failed units."`
+}
+
 func (*Cmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
 // usesServices reports whether the command needs more of its source than the name.
-func (c *Cmd) usesServices() bool { return !c.Down && !c.Rollback }
+func (c *Cmd) usesServices() bool { return !c.down && !c.rollback }
 
 func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 	hasEmptyOnly := (c.Only != nil && len(c.Only) == 0) || slices.Contains(c.Only, "")
 	skipsWanted := slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) })
-	deletes := c.Down || c.Volumes || c.Prune
-	selectsServices := len(c.Only) > 0 || len(c.Skip) > 0
-	adjustsServices := len(c.Require) > 0 || c.Copies != nil || c.DefaultMemory != nil || c.Pull || c.Build || c.TakeOver != ""
+	deletes := c.down || c.Volumes || c.Prune
 
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
-		return failure.Usagef("deploy makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
-	case c.flakeHost != "" && (deletes || c.Rollback):
-		return failure.Usagef("--prune, --volumes, --down and --rollback apply to the whole flake: remove #%s", c.flakeHost)
+		return failure.Usagef("the command makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
+	case c.flakeHost != "" && deletes:
+		return failure.Usagef("--prune and --volumes apply to the whole flake: remove #%s", c.flakeHost)
 	case c.Source != "" && len(c.File) > 0:
 		return failure.Usagef("both %s and -f name a source: remove one of them", c.Source)
 	case c.BootTimeout <= 0:
@@ -99,15 +102,8 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 		return failure.Usagef("--unshare requires --take-over; for an existing VM, use 'blixard vm unshare'")
 	case c.ExitCode && !c.DryRun:
 		return failure.Usagef("--exit-code requires --dry-run")
-	case c.Rollback && deletes:
-		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
-	case c.Backup && !c.usesServices():
-		return failure.Usagef("--backup can't be combined with --down or --rollback: run 'blixard backup run PROJECT' first")
 	case c.Purge && !deletes:
-		return failure.Usagef("--purge requires --down, --volumes or --prune")
-	case !c.usesServices() && (selectsServices || adjustsServices):
-		return failure.Usagef("--down and --rollback apply to the whole project as it is: " +
-			"remove --only, --skip, --require, --copies, --default-memory, --pull, --build and --take-over")
+		return failure.Usagef("--purge requires --volumes or --prune")
 	}
 
 	var copyCount uint32 // only the range is checked here
@@ -129,6 +125,9 @@ func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Op
 		return err
 	}
 	src, err := c.openSource(ctx)
+	if err != nil && c.needsProject {
+		return adviseName(err)
+	}
 	if err != nil {
 		return err
 	}
@@ -238,7 +237,7 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 	if !c.DryRun {
 		run := rollout.New(plan)
 		if err := execute(ctx, cli, lock, plan, run); err != nil {
-			if run.KeepsNewVersion() && !c.Rollback && !c.Down {
+			if run.KeepsNewVersion() && !c.rollback && !c.down {
 				c.recordFiles(cli, src, lock)
 			}
 			return err
@@ -249,6 +248,10 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 		c.recordFiles(cli, src, lock)
 	}
 
+	// This comes last, because an interrupted deletion may have left only the copy of the files.
+	if c.lacksProject(description) {
+		return src.noProjectError()
+	}
 	if c.up.oneOff != nil {
 		*c.up.oneOff = OneOff{Plan: plan, Service: src.files.Service(plan.Project.OneOff.Name)}
 		return nil
@@ -368,7 +371,7 @@ func (c *Cmd) propose(cli *cmdclient.Client, src *source, confirmed *blixardv1.D
 
 // printResult prints the VMs after a change, or the plan with its VMs as data. It also warns about blocked ports.
 func (c *Cmd) printResult(cli *cmdclient.Client, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
-	isDeployed := !c.DryRun && !c.Down
+	isDeployed := !c.DryRun && !c.down
 	if cli.Format.IsTable() && !isDeployed {
 		return nil
 	}

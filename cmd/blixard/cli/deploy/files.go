@@ -20,7 +20,7 @@ import (
 // The cluster keeps the files of a project's last deploy in a secret, from which they get into its backups.
 // The files of the deploy before stay too, because a rollback returns to them.
 
-// recordFiles updates those secrets after a deploy whose changes stay, or a successful rollback or --down. lock is the
+// recordFiles updates those secrets after a deploy whose changes stay, or a successful rollback or deletion. lock is the
 // session of the deploy. A failure is only a warning, because it does not affect the VMs.
 func (c *Cmd) recordFiles(cli *cmdclient.Client, src *source, lock uint64) {
 	if src.project.Name == "" || src.builtIn != nil || c.up.oneOff != nil {
@@ -47,13 +47,13 @@ func (c *Cmd) updateFileSecrets(ctx context.Context, cli *cmdclient.Client, src 
 	numberOf := func(secret *blixardv1.Secret) uint32 { return vmspec.FilesNumber(secret.Name) }
 
 	// A rollback keeps the number of the deploy that it undoes.
-	if c.Rollback {
+	if c.rollback {
 		if len(stored) < 2 || numberOf(stored[0]) != number {
 			return nil
 		}
 		return deleteSecrets(ctx, cli, stored[:1])
 	}
-	if c.Down || src.files == nil || number == 0 {
+	if c.down || src.files == nil || number == 0 {
 		return deleteSecrets(ctx, cli, stored)
 	}
 

@@ -135,7 +135,7 @@ func flakeServices(cli *cmdclient.Client, projectName string) (map[string]*blixa
 	return existing, nil
 }
 
-// listUnnamed adds the services for --down and --rollback. The plan finds the VMs of a named project by that name, so
+// listUnnamed adds the services for a deletion or a rollback. The plan finds the VMs of a named project by that name, so
 // only VMs without one need a look at the flake. None is evaluated.
 func (c *Cmd) listUnnamed(cli *cmdclient.Client, src *source, flake *draft.Flake, existing map[string]*blixardv1.VM) error {
 	maps.DeleteFunc(existing, func(_ string, vm *blixardv1.VM) bool { return vm.Project != "" })

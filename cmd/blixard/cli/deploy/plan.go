@@ -83,8 +83,8 @@ func (c *Cmd) rolloutOptions(src *source) rollout.Options {
 	options := rollout.Options{
 		Owner:               rollout.Owner{Source: src.origin, Repository: src.repository},
 		Named:               c.Only,
-		Down:                c.Down,
-		Rollback:            c.Rollback,
+		Down:                c.down,
+		Rollback:            c.rollback,
 		Backup:              c.Backup,
 		Saved:               src.saved,
 		Prune:               c.Prune,
@@ -197,7 +197,7 @@ func (c *Cmd) printItems(w io.Writer, src *source, items []*blixardv1.DeployItem
 
 		state := item.State
 		isRemovedService := isService && vocab.StateOf(item) == vocab.ItemRemoved
-		if isRemovedService && !c.Down {
+		if isRemovedService && !c.down {
 			state = "no longer in the " + src.noun()
 		}
 
@@ -222,8 +222,12 @@ func summarizeDifferences(differences []string) string {
 }
 
 func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
+	if c.lacksProject(plan) {
+		return
+	}
+
 	c.printItems(w, src, plan.Items)
-	if c.Down && len(plan.Items) == 0 {
+	if c.down && len(plan.Items) == 0 && !c.needsProject {
 		fmt.Fprintf(w, "The cluster has no project %q.\n", src.project.Name)
 	}
 	if !plan.Changes {
@@ -257,9 +261,9 @@ func (c *Cmd) confirm(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
 	}
 
 	switch {
-	case c.Down:
+	case c.down:
 		return cli.Confirm(c.DeletionQuestion("the project " + plan.Project))
-	case c.Rollback:
+	case c.rollback:
 		return cli.Confirm("Roll back?")
 	case c.Purge:
 		return cli.Confirm("Deploy? The data that the plan deletes are lost permanently.")

@@ -83,8 +83,9 @@ func (c *Cmd) findFiles() ([]string, error) {
 	if isReference := strings.ContainsAny(path, ":?"); isReference {
 		return nil, nil
 	}
-	if path == "down" || path == "rollback" {
-		return nil, failure.Usagef("there is no directory %s: use 'blixard deploy --%[1]s'", path)
+	projectVerbs := map[string]string{"down": "delete", "rollback": "rollback"}
+	if verb := projectVerbs[path]; verb != "" {
+		return nil, failure.Usagef("there is no directory %s: use 'blixard project %s NAME'", path, verb)
 	}
 	return nil, &failure.Failure{
 		Code: failure.ExitUsage,
@@ -118,7 +119,7 @@ func findInDirectory(dir string) ([]string, error) {
 		return nil, &failure.Failure{
 			Code: failure.ExitUsage,
 			What: project.RealPath(dir) + " has no compose.yaml, flake.nix or *.blixard.yaml",
-			Next: "name a file with -f; --down and --rollback also work with --project NAME alone",
+			Next: "name a file with -f",
 		}
 	case 1:
 		return sources[0], nil
@@ -249,7 +250,10 @@ func (c *Cmd) selects(name string) bool {
 
 // resolve completes the project with what depends on the cluster, and applies --only, --skip and --require.
 func (c *Cmd) resolve(cli *cmdclient.Client, src *source) error {
-	if !c.usesServices() {
+	if c.rollback {
+		return src.checkHasVMs(cli)
+	}
+	if c.down {
 		return nil
 	}
 	if err := src.checkReservedNames(); err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // Default returns the command without flags.
-func Default() *Cmd { return &Cmd{BootCheck: true, BootTimeout: 5 * time.Minute} }
+func Default() *Cmd { return &Cmd{BootFlags: BootFlags{BootCheck: true, BootTimeout: 5 * time.Minute}} }
 
 // UpOptions are the choices of 'docker compose up' that 'blixard deploy' lacks.
 type UpOptions struct {
@@ -43,13 +43,13 @@ func (c *Cmd) Up(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Ope
 	return c.Run(ctx, flags, open)
 }
 
-// DownOptions are the flags of 'blixard deploy' that [Down] supports.
+// DownOptions are the flags of 'blixard project delete' that [Down] supports.
 type DownOptions struct{ Volumes, Purge bool }
 
 // Down deletes a project as Compose does, without reading its files. file is the first of them, or empty.
 func Down(cli *cmdclient.Client, name, file string, o DownOptions) error {
 	c := Default()
-	c.Down = true
+	c.down = true
 	c.Volumes = o.Volumes
 	c.Purge = o.Purge
 	c.keepsDirectories = true

@@ -109,7 +109,7 @@ func commandFor(ctx context.Context, requested *webv1.Source) (*Cmd, *source, er
 	if requested.Project == "" {
 		return nil, nil, failure.Usagef("a rollback requires the name of a project")
 	}
-	cmd.Rollback = true
+	cmd.rollback = true
 	return cmd, &source{project: &rollout.Project{Name: requested.Project}}, checkProjectName(requested.Project)
 }
 

@@ -296,7 +296,7 @@ type Source struct {
 	Compose bool `protobuf:"varint,2,opt,name=compose,proto3" json:"compose,omitempty"`
 	// As 'blixard deploy --project' (default: the name in the text).
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// In place of a text: undo the last deploy of the project, as 'blixard deploy --rollback' does.
+	// In place of a text: undo the last deploy of the project, as 'blixard project rollback' does.
 	// The value is GetProjectResponse.last_deploy. The request is refused if another deploy has followed.
 	RollbackOf    uint32 `protobuf:"varint,4,opt,name=rollback_of,json=rollbackOf,proto3" json:"rollback_of,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -172,8 +172,8 @@ func (m mounter) twoVersions(mount specfile.LocalMount, part, whole localVolume)
 		Code: failure.ExitConflict,
 		What: output.OneLine(fmt.Sprintf("%s: the services can't share %s; nothing was changed", mount.Position, m.project.Relative(whole.root))),
 		Why:  output.OneLine(fmt.Sprintf("the volume %s has its own version of %s", part.name, m.project.Relative(part.root))),
-		Next: output.OneLine(fmt.Sprintf("run 'blixard deploy --down' and 'blixard volume export %s DIR', merge those files into %s, and delete %[1]s",
-			part.name, place)),
+		Next: output.OneLine(fmt.Sprintf("run 'blixard project delete %s' and 'blixard volume export %s DIR', merge those files into %s, and delete %[2]s",
+			m.project.Name, part.name, place)),
 	}
 }
 

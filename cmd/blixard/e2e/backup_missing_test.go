@@ -57,7 +57,8 @@ func TestVanishedBackupsAreReportedAndStayRecoverable(t *testing.T) {
 	if status := c.Must("cluster", "status"); strings.Contains(status, "on schedule") {
 		t.Errorf("the loss is not reported:\n%s", status)
 	}
-	c.Prints([]string{"2 backups are missing"}, "backup", "status")
+	c.awaitResult(failure.ExitPartial, "2 backups are missing", "backup", "status")
+	c.awaitResult(failure.ExitPartial, "BackupMissing", "status")
 
 	t.Log("the files return, and their data are still there")
 	putBack()
@@ -91,7 +92,7 @@ func TestOlderBackupDoesNotReplaceAVanishedOneUnasked(t *testing.T) {
 	c.awaitRestored()
 
 	t.Log("the restored cluster prunes only after an admin has given the backup up")
-	c.AwaitOutput("is missing", "backup", "status")
+	c.awaitResult(failure.ExitPartial, "is missing", "backup", "status")
 	c.Must("backup", "accept-loss", "-y")
 	c.awaitPruning()
 	c.Prints([]string{"Backups are on schedule"}, "cluster", "status")

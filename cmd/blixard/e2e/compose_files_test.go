@@ -95,6 +95,7 @@ func TestComposeKeysReachTheGuest(t *testing.T) {
 	c.expectOutput(`^app\n$`, "ps", "-q", "--filter", "label=team=a b")
 	c.expectOutput(`:6\d{4}\n`, "port", "peer", "80")
 	putFile(t, dir+"/seed/a", "ignored")
+	c.Must("deploy", dir, "--ignore-edits")
 	c.Must("deploy", dir, "--dry-run", "--exit-code")
 
 	putFile(t, dir+"/site/a", "two")

@@ -65,9 +65,10 @@ func TestBrokenConfigurationIsNoRemovedVM(t *testing.T) {
 		laptop = `nixosConfigurations.laptop = throw "a typo";`
 	)
 	r := c.Run("deploy", "-y", "--prune", c.projectFlake(shop+mail+laptop, sleepingLines...))
-	if r.code != 0 || !strings.Contains(r.err, "Warning: nixosConfigurations.laptop is left out") {
-		t.Fatalf("want a success with a warning, got %s", r)
+	if r.code != failure.ExitPartial || !strings.Contains(r.err, "Warning: nixosConfigurations.laptop is left out") {
+		t.Fatalf("want a partial success with a warning, got %s", r)
 	}
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", "--skip", "laptop", c.projectFlake(shop+mail+laptop, sleepingLines...))
 
 	brokenHost := c.projectFlake(shop+`nixosConfigurations.host = throw "a typo";`, sleepingLines...)
 	c.Fails(failure.ExitError, []string{"mail is defined in nixosConfigurations.host", "a typo", "--skip mail"}, "deploy", "-y", "--prune", brokenHost)

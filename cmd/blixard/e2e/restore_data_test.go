@@ -9,6 +9,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/rpc/backup/sheet"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -85,7 +86,7 @@ func TestVMIsRestoredInAnotherCluster(t *testing.T) {
 	other.expectOutput(`^ran\n$`, "run", "--rm", "--pull", "never", image, "echo", "ran")
 
 	c.backUp()
-	c.AwaitOutput("also writes to the repository", "backup", "status")
+	c.awaitResult(failure.ExitPartial, "also writes to the repository", "backup", "status")
 }
 
 // restoreFrom uses the repository of another cluster, and restores the only backup of a VM there.

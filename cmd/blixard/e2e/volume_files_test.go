@@ -117,18 +117,12 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 	c.mustPrint(consequences, "deploy", dir)
 
 	putFile(t, dir+"/conf/a", "two")
-	plan := c.Must("deploy", dir)
-	remedy := regexp.MustCompile(`volume (\S+); .*your later edit of conf/a.*'(blixard cp .*)'`).FindStringSubmatch(plan)
-	if remedy == nil {
-		t.Fatalf("the plan does not report the edit:\n%s", plan)
-	}
-	c.shellIn(dir, remedy[2])
+	r := c.Fails(failure.ExitPartial, []string{"conf/a"}, "deploy", dir)
+	volume := regexp.MustCompile(`is in the volume (\S+)`).FindStringSubmatch(r.out)[1]
+	c.Fails(failure.ExitConflict, []string{"stop that VM"}, "volume", "export", volume, dir+"/saved")
+	c.shellIn(dir, "blixard stop app && blixard volume import "+volume+" conf --replace && blixard deploy && blixard start app")
 	c.expectOutput(`^two$`, "exec", "app", "cat", "/conf/a")
-	c.Fails(failure.ExitConflict, []string{"stop that VM"}, "volume", "export", remedy[1], dir+"/saved")
-	c.shellIn(dir, "blixard stop app && blixard volume import "+remedy[1]+" conf --replace && blixard start app")
-	if plan := c.Must("deploy", dir, "--dry-run", "--exit-code"); strings.Contains(plan, "later edit") {
-		t.Errorf("the plan still reports the edit:\n%s", plan)
-	}
+	c.Must("deploy", dir, "--dry-run", "--exit-code")
 
 	const live = "services: {app: {%s, volumes: ['./conf:/conf'], %s}, reader: {%[1]s, volumes: ['./conf:/conf:ro'], %[2]s}}"
 	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, ""))

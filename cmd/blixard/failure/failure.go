@@ -24,16 +24,16 @@ const (
 	ExitConflict    = 4   // a conflict with the present state, such as a name that is taken
 	ExitNoQuorum    = 5   // the servers have no quorum; the change may still take effect
 	ExitTimeout     = 6   // the time limit of --timeout was reached; the change may still take effect
-	ExitPartial     = 7   // some of several items failed
+	ExitPartial     = 7   // the command has run, but a part is not as requested, or a check has found a problem
 	ExitDenied      = 8   // you are not permitted to do this, or not logged in
-	ExitWouldChange = 9   // 'blixard deploy --dry-run --exit-code' has found something to change
+	ExitWouldChange = 9   // 'blixard deploy --dry-run --exit-code' has found that the cluster differs from the source
 	ExitNotRun      = 125 // Blixard itself failed in a command that returns the exit code of a program, as in Docker
 	ExitInterrupted = 130 // the command was interrupted, for example with Ctrl-C
 )
 
 // ExitCodes describes the exit codes for the help text.
 const ExitCodes = "Exit codes: 1 error, 2 wrong usage or input, 3 not found, 4 conflict with current state, " +
-	"5 no quorum, 6 timeout, 7 some items failed, 8 not permitted, 130 interrupted."
+	"5 no quorum, 6 timeout, 7 partly done or unhealthy, 8 not permitted, 130 interrupted."
 
 // Failure is an error as a user should see it.
 type Failure struct {

@@ -48,6 +48,9 @@ func (p *Plan) planRollback() error {
 	return nil
 }
 
+// LeavesDeletedVMs reports whether the plan is the rollback of a deploy that has also deleted VMs.
+func (p *Plan) LeavesDeletedVMs() bool { return p.Options.Rollback && p.last.Deleted }
+
 // planRollbackOf undoes the last release for one VM.
 func (p *Plan) planRollbackOf(c *Change) error {
 	vm := c.Before

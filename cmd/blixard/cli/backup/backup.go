@@ -16,7 +16,7 @@ import (
 // Cmd is 'blixard backup'.
 type Cmd struct {
 	Enable     enableCmd     `cmd:"" help:"Back up the cluster and all volumes each night, or change the settings."`
-	Status     statusCmd     `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered."`
+	Status     statusCmd     `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered. Exits with 7 for an alert."`
 	List       listCmd       `cmd:"" aliases:"ls" help:"List the backups in the repository."`
 	Run        runCmd        `cmd:"" help:"Make backups now."`
 	Restore    restoreCmd    `cmd:"" help:"Bring back a project, a VM or a volume, in place or under another name."`

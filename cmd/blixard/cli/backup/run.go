@@ -31,9 +31,24 @@ func (c *runCmd) Run(cli *cmdclient.Client) error {
 		}
 	}
 	if len(c.Names) > 0 { // the cluster has refused a name that it would skip
-		return nil
+		return checkCovered(newRequest(status).subjectsIn(status))
 	}
 	return checkNoneSkipped(status)
+}
+
+// checkCovered returns an error if the backup of a subject that the user has named lacks some of its data.
+func checkCovered(subjects []*blixardv1.BackupSubject) error {
+	for _, subject := range subjects {
+		if len(subject.UncoveredPaths) > 0 {
+			return &failure.Failure{
+				Code: failure.ExitPartial,
+				What: "the backup of " + subject.Name + " is incomplete",
+				Why:  "no backup contains " + output.OneLine(strings.Join(subject.UncoveredPaths, ", ")),
+				Next: "blixard vm explain " + subject.Name,
+			}
+		}
+	}
+	return nil
 }
 
 func startBackups(cli *cmdclient.Client, req *blixardv1.StartBackupsRequest) (status *blixardv1.BackupStatus, err error) {

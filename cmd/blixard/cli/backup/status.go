@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/backup/calendar"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -40,7 +41,13 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 		cluster.PrintAlerts(cli.Out, status.Alerts)
 		fmt.Fprintln(cli.Out)
 	}
-	return cli.Print(status, subjectTable(status.Subjects))
+	if err := cli.Print(status, subjectTable(status.Subjects)); err != nil {
+		return err
+	}
+	if len(status.Alerts) > 0 {
+		return &failure.Failure{Code: failure.ExitPartial, What: "the backups have " + output.Count(len(status.Alerts), "problem")}
+	}
+	return nil
 }
 
 // isTrial reports whether the cluster is known to be a trial restore.

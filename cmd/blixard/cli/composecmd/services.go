@@ -129,11 +129,7 @@ func (c *startCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	}
 
 	vms = slices.DeleteFunc(vms, isAlive)
-	vms, err = parent.refreshUploads(cli, vms)
-	if err != nil {
-		return err
-	}
-	return inTurn(cli, byService(vms), func(names []string) error { return (&vm.StartCmd{Names: names}).Run(cli) })
+	return parent.startWithPresentFiles(cli, vms, func(names []string) error { return (&vm.StartCmd{Names: names}).Run(cli) })
 }
 
 func isAlive(container *blixardv1.VM) bool { return !docker.HasEnded(container) }
@@ -148,40 +144,54 @@ func (c *restartCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	vms, err = parent.refreshUploads(cli, vms)
+	return parent.startWithPresentFiles(cli, vms, func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(cli) })
+}
+
+// startWithPresentFiles applies a project.Refresh to some VMs, and then calls start for those of each service, except
+// for the containers that have restarted with their pod.
+func (c *Cmd) startWithPresentFiles(cli *cmdclient.Client, vms []*blixardv1.VM, start func(names []string) error) error {
+	var refresh project.Refresh
+	for _, replicas := range byService(vms) {
+		if err := c.addToRefresh(cli, &refresh, replicas); err != nil {
+			return err
+		}
+	}
+	restarted, err := refresh.Apply(cli)
 	if err != nil {
 		return err
 	}
-	return inTurn(cli, byService(vms), func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(cli) })
+
+	vms = slices.DeleteFunc(vms, func(container *blixardv1.VM) bool { return slices.Contains(restarted, container.Name) })
+	if err := inTurn(cli, byService(vms), start); err != nil {
+		return err
+	}
+	return refresh.Check(cli)
 }
 
-// refreshUploads applies a project.Refresh to the VMs that have uploads. Another checkout may have other files, so
-// only that of the last deploy is used. The result is vms without the containers that have restarted with their pod.
-func (c *Cmd) refreshUploads(cli *cmdclient.Client, vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
-	var refresh project.Refresh
-	for _, replicas := range byService(vms) {
-		if len(replicas[0].Spec.GetImage().GetFiles()) == 0 {
-			continue
-		}
-
-		record := rollout.RecordOf(replicas[0].Annotations)
-		o, err := c.options()
-		if err != nil || project.RealPath(o.Files[0]) != record.Source {
-			fmt.Fprintf(cli.Err, "Warning: %s keeps its old files, because it was deployed from %s.\n", record.Service, output.OneLine(record.Source))
-			continue
-		}
-		files, err := c.load(cli.Context(), []string{record.Service})
-		if err != nil {
-			fmt.Fprintf(cli.Err, "Warning: %s keeps its old files: %s.\n", record.Service, failure.AsFailure(err).What)
-			continue
-		}
-		if err := refresh.Add(cli, files, files.Services[0], replicas); err != nil {
-			return nil, err
-		}
+// addToRefresh adds the files of one service. Another checkout may have other files, so only that of the last deploy is used.
+func (c *Cmd) addToRefresh(cli *cmdclient.Client, refresh *project.Refresh, replicas []*blixardv1.VM) error {
+	if !project.HasLocalMounts(replicas[0]) {
+		return nil
 	}
 
-	restarted, err := refresh.Apply(cli)
-	return slices.DeleteFunc(vms, func(container *blixardv1.VM) bool { return slices.Contains(restarted, container.Name) }), err
+	record := rollout.RecordOf(replicas[0].Annotations)
+	o, err := c.options()
+	isOtherSource := err != nil || project.RealPath(o.Files[0]) != record.Source
+	if isOtherSource && c.hasOnlyName() { // the user has offered no files
+		fmt.Fprintf(cli.Err, "Warning: %s keeps its old files, because it was deployed from %s.\n", record.Service, output.OneLine(record.Source))
+		return nil
+	}
+	if isOtherSource {
+		refresh.Skip(record.Service, "it was deployed from "+record.Source)
+		return nil
+	}
+
+	files, err := c.load(cli.Context(), []string{record.Service})
+	if err != nil {
+		refresh.Skip(record.Service, "the project can't be read: "+failure.AsFailure(err).What)
+		return nil
+	}
+	return refresh.Add(cli, files, files.Services[0], replicas)
 }
 
 type stopCmd struct {
@@ -235,20 +245,37 @@ func (c *rmCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	}
 
 	var rm vm.RmCmd
+	var inPods []string
 	for _, name := range ended {
 		if bootspec.IsContainerName(name) {
-			fmt.Fprintf(cli.Err, "%s stays in its pod. 'blixard compose up -d --force-recreate' replaces its files.\n", name)
+			inPods = append(inPods, name)
 			continue
 		}
 		rm.Names = append(rm.Names, name)
 	}
 	if len(rm.Names) == 0 {
-		return nil
+		return c.checkNoneKept(inPods)
 	}
 
 	cli.Yes = cli.Yes || c.Force
 	if err := cli.RequireConsent("Delete these VMs and their files?", rm.Names); err != nil {
 		return err
 	}
-	return rm.Run(cli)
+	if err := rm.Run(cli); err != nil {
+		return err
+	}
+	return c.checkNoneKept(inPods)
+}
+
+// checkNoneKept returns an error for the containers that stay, because only a whole pod can be deleted.
+func (*rmCmd) checkNoneKept(containers []string) error {
+	if len(containers) == 0 {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitPartial,
+		What: "cannot delete " + strings.Join(containers, ", "),
+		Why:  "a container stays in its pod, with its files",
+		Next: "'blixard compose up -d --force-recreate' replaces those files",
+	}
 }

@@ -55,6 +55,7 @@ type upCmd struct {
 	RenewAnonVolumes bool              `xor:"renew" short:"V" help:"Recreate the services with empty unnamed volumes. The old ones are kept."`
 	Scale            map[string]uint32 `placeholder:"SERVICE=N" help:"Number of replicas of a service. Repeatable."`
 	DryRun           bool              `help:"Show the plan, and change no VM."`
+	IgnoreEdits      bool              `help:"Accept that the volumes of local directories lack your present edits."`
 	Skip             []string          `placeholder:"NAME" help:"Leave this service as it is. Repeatable."`
 }
 
@@ -65,6 +66,7 @@ func (c *upCmd) Run(ctx context.Context, parsed *kong.Context, parent *Cmd, flag
 	}
 	cmd.DryRun = c.DryRun
 	cmd.Skip = c.Skip
+	cmd.IgnoreEdits = c.IgnoreEdits
 	o.ForceRecreate = c.ForceRecreate
 	o.NoRecreate = c.NoRecreate
 	o.RenewAnonVolumes = c.RenewAnonVolumes

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -32,7 +33,7 @@ type Cmd struct {
 	Project string   `short:"p" placeholder:"NAME" help:"Name of the project (default: the name in the files or of the directory, or blixard.project of the flake)."`
 
 	DryRun   bool `help:"Show the plan, and change no VM."`
-	ExitCode bool `help:"With --dry-run: exit with 9 if the deploy would change something."`
+	ExitCode bool `help:"With --dry-run: exit with 9 if the cluster differs from the source."`
 	Backup   bool `help:"First back up the VMs with data that the deploy changes."`
 	Prune    bool `aliases:"remove-orphans" help:"Delete the VMs of services that are no longer in the source."`
 	Volumes  bool `help:"Also delete the project's unused volumes, and the disks of deleted VMs."`
@@ -45,11 +46,12 @@ type Cmd struct {
 
 	DefaultMemory *specfile.MemoryRange `placeholder:"MIN-MAX" help:"Reservation and limit of compose services that set none (default 128m-2g)."`
 
-	Pull      bool     `help:"Pull the images again, and follow moved tags."`
-	Build     bool     `help:"Build the images, even if no input has changed or a registry has them."`
-	Profile   []string `placeholder:"NAME" help:"Also deploy the services with this profile. Repeatable."`
-	EnvFile   []string `sep:"none" placeholder:"FILE" help:"File with variables for the compose file (default .env). Repeatable." predictor:"file"`
-	AllowPath []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
+	Pull        bool     `help:"Pull the images again, and follow moved tags."`
+	Build       bool     `help:"Build the images, even if no input has changed or a registry has them."`
+	Profile     []string `placeholder:"NAME" help:"Also deploy the services with this profile. Repeatable."`
+	EnvFile     []string `sep:"none" placeholder:"FILE" help:"File with variables for the compose file (default .env). Repeatable." predictor:"file"`
+	IgnoreEdits bool     `help:"Accept that the volumes of local directories lack your present edits."`
+	AllowPath   []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
 
 	TakeOver  string   `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
 	Unshare   []string `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
@@ -234,18 +236,21 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 			return err
 		}
 	}
+	var recordErr error
 	if !c.DryRun {
 		run := rollout.New(plan)
 		if err := execute(ctx, cli, lock, plan, run); err != nil {
 			if run.KeepsNewVersion() && !c.rollback && !c.down {
-				c.recordFiles(cli, src, lock)
+				if f := c.recordFiles(cli, src, lock); f != nil {
+					fmt.Fprintf(cli.Err, "Warning: %s.\n", f)
+				}
 			}
 			return err
 		}
 		if plan.MovesDataToTrash() {
 			cli.MentionTrash()
 		}
-		c.recordFiles(cli, src, lock)
+		recordErr = cmp.Or(c.recordFiles(cli, src, lock), src.settleEdits(cli, lock))
 	}
 
 	// This comes last, because an interrupted deletion may have left only the copy of the files.
@@ -260,13 +265,24 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 	if err := c.printResult(cli, plan, description); err != nil {
 		return err
 	}
+	shortfall := src.shortfall(plan)
+	if c.ExitCode && shortfall != nil {
+		shortfall.Code = failure.ExitWouldChange
+		return shortfall
+	}
 	if c.ExitCode && description.Changes {
 		return failure.ProgramExit(failure.ExitWouldChange)
 	}
 	if err := c.checkCopies(plan, description.Vms); err != nil {
 		return err
 	}
-	return c.awaitDomains(cli, plan)
+	if err := c.awaitDomains(cli, plan); err != nil {
+		return err
+	}
+	if shortfall != nil && !c.DryRun {
+		return shortfall
+	}
+	return recordErr
 }
 
 // checkCopies returns an error if a deployed VM lacks the copies that --copies or its source asks for. The default number
@@ -355,7 +371,7 @@ func (c *Cmd) propose(cli *cmdclient.Client, src *source, confirmed *blixardv1.D
 	if confirmed != nil {
 		fmt.Fprintln(textOutput(cli), "The plan, now that the cluster has all "+src.uploadsNoun()+":")
 	}
-	c.printPlan(textOutput(cli), src, description)
+	c.printPlan(textOutput(cli), src, description, src.shortfall(plan) == nil)
 	if err := src.firstObstacle(plan); err != nil {
 		return nil, nil, err
 	}

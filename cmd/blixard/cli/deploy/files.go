@@ -21,17 +21,22 @@ import (
 // The files of the deploy before stay too, because a rollback returns to them.
 
 // recordFiles updates those secrets after a deploy whose changes stay, or a successful rollback or deletion. lock is the
-// session of the deploy. A failure is only a warning, because it does not affect the VMs.
-func (c *Cmd) recordFiles(cli *cmdclient.Client, src *source, lock uint64) {
+// session of the deploy. A failure does not affect the VMs.
+func (c *Cmd) recordFiles(cli *cmdclient.Client, src *source, lock uint64) error {
 	if src.project.Name == "" || src.builtIn != nil || c.up.oneOff != nil {
-		return
+		return nil
 	}
 
 	cli.RenewTimeout(cmdclient.BuildTimeout)
 	if err := c.updateFileSecrets(client.IfSession(cli.Context(), lock), cli, src); err != nil {
-		fmt.Fprintf(cli.Err, "Warning: the cluster's copy of the project's files is outdated until you repeat the command: %s\n",
-			output.OneLine(failure.AsFailure(err).What))
+		return &failure.Failure{
+			Code: failure.ExitPartial,
+			What: "the VMs are changed, but the cluster's copy of the project's files is outdated",
+			Why:  output.OneLine(failure.AsFailure(err).What),
+			Next: "repeat the command",
+		}
 	}
+	return nil
 }
 
 func (c *Cmd) updateFileSecrets(ctx context.Context, cli *cmdclient.Client, src *source) error {

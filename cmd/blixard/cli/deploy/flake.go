@@ -74,8 +74,15 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 
 	src.project.Skipped = result.Summary.Skipped
 	src.project.Partial = c.flakeHost != ""
+	var definers []*blixardv1.BrokenConfiguration
+	for _, vm := range existing {
+		definers = append(definers, definingBroken(result, vm))
+	}
 	for _, broken := range result.Summary.Broken {
 		src.leftOut = append(src.leftOut, broken.Name)
+		if c.mayLackVM(broken, definers) {
+			src.missing = append(src.missing, broken.Name)
+		}
 		src.project.Partial = src.project.Partial || broken.MayHaveVms
 		if !slices.Contains(c.Skip, broken.Name) {
 			flake.Warn(cli, "nixosConfigurations.%s is left out, because %s", broken.Name, firstLine(broken.Error))
@@ -289,6 +296,7 @@ func (c *Cmd) addFlakeVM(cli *cmdclient.Client, src *source, flake *draft.Flake,
 		}
 		flake.Warn(cli, "%s, so it is left out.", refusal.What)
 		src.leftOut = append(src.leftOut, vm.Name)
+		src.missing = append(src.missing, vm.Name)
 		return nil
 	}
 

@@ -41,6 +41,9 @@ func (c *Cmd) plan(cli *cmdclient.Client, src *source) (*rollout.Plan, *blixardv
 		description.Notes = append(description.Notes, src.files.Notes...)
 		description.Warnings = append(description.Warnings, src.files.Warnings...)
 	}
+	if unsent := src.edits.Err(); unsent != nil {
+		description.Notes = append(description.Notes, "No deploy sends this: "+unsent.What+".")
+	}
 	if src.restartsBuiltIn(plan) {
 		description.Warnings = append(description.Warnings, src.builtIn.RestartWarning)
 	}
@@ -221,7 +224,8 @@ func summarizeDifferences(differences []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(differences[:shown], ", "), len(differences)-shown)
 }
 
-func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
+// printPlan prints a plan. isComplete means that the command has no shortfall.
+func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan, isComplete bool) {
 	if c.lacksProject(plan) {
 		return
 	}
@@ -230,7 +234,7 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 	if c.down && len(plan.Items) == 0 && !c.needsProject {
 		fmt.Fprintf(w, "The cluster has no project %q.\n", src.project.Name)
 	}
-	if !plan.Changes {
+	if !plan.Changes && isComplete {
 		fmt.Fprintln(w, "Nothing to change.")
 	}
 

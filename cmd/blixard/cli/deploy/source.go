@@ -40,6 +40,10 @@ type source struct {
 	flakes map[string]*draft.Flake
 	// leftOut names the configurations of a flake that are broken, or for other hosts.
 	leftOut []string
+	// missing names those of leftOut that the user may have wanted.
+	missing []string
+	// edits compares the local directories with their volumes.
+	edits   project.Edits
 	builtIn *BuiltIn // or nil
 	// saved has the ids of the backups that --backup has made, by the names of their VMs.
 	saved map[string]string
@@ -83,9 +87,8 @@ func (c *Cmd) findFiles() ([]string, error) {
 	if isReference := strings.ContainsAny(path, ":?"); isReference {
 		return nil, nil
 	}
-	projectVerbs := map[string]string{"down": "delete", "rollback": "rollback"}
-	if verb := projectVerbs[path]; verb != "" {
-		return nil, failure.Usagef("there is no directory %s: use 'blixard project %s NAME'", path, verb)
+	if path == "down" || path == "rollback" {
+		return nil, failure.Usagef("there is no directory %s: use 'blixard project delete NAME' or 'blixard project rollback NAME'", path)
 	}
 	return nil, &failure.Failure{
 		Code: failure.ExitUsage,
@@ -392,9 +395,13 @@ func (c *Cmd) resolveFiles(cli *cmdclient.Client, src *source, existing map[stri
 	if err != nil {
 		return err
 	}
-	if err := project.Resolve(cli, files, existing, c.imageOptions()); err != nil {
+	if err := project.Resolve(cli, files, existing, c.imageOptions(), &src.edits); err != nil {
 		return err
 	}
+	if c.IgnoreEdits {
+		src.edits.Ignore()
+	}
+	src.edits.Verify(cli, existing)
 
 	// With --pull, the images come before the plan, because it must show a moved tag. A build runs the
 	// project's commands on this machine, so it waits for the question.

@@ -28,7 +28,7 @@ func TestErrorsHaveDocumentedExitCodes(t *testing.T) {
 		"A conflict with the present state": {refusal(logv1.ErrorCode_ERROR_CODE_CONFLICT), refusal(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION)},
 		"The servers have no quorum":        {refusal(logv1.ErrorCode_ERROR_CODE_NO_QUORUM)},
 		"The time limit":                    {context.DeadlineExceeded},
-		"Some of several items failed":      {&failure.Failure{Code: failure.ExitPartial}},
+		"The command has run, but a part":   {&failure.Failure{Code: failure.ExitPartial}},
 		"You are not permitted":             {refusal(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED), refusal(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED)},
 		"The command was interrupted":       {&failure.Failure{Code: failure.ExitInterrupted}},
 	} {

@@ -65,6 +65,7 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *cm
 }
 
 // recordImport stores the time of the import on the volume, except on one that a user has created, which no project may adopt.
+// It also removes the baseline, which describes the replaced files.
 func (c *volumeImportCmd) recordImport(cli *cmdclient.Client) (*blixardv1.Volume, error) {
 	volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 	if err != nil {
@@ -77,7 +78,7 @@ func (c *volumeImportCmd) recordImport(cli *cmdclient.Client) (*blixardv1.Volume
 	return cli.API.Volume.UpdateVolume(cli.Context(), &blixardv1.UpdateVolumeRequest{
 		Name:        c.Name,
 		Annotations: map[string]string{rollout.ImportAnnotation: time.Now().UTC().Format(time.RFC3339Nano)},
-		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation},
+		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation, "annotations." + rollout.BaselineAnnotation},
 	})
 }
 

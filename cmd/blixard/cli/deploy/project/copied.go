@@ -1,18 +1,12 @@
 package project
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
-	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -31,30 +25,6 @@ func (m mounter) noteSeparation(mount specfile.LocalMount, volume string) {
 	m.notef("your edits of %s don't reach the service; %s", shown, remedy)
 	m.notef("the service's writes don't reach %s or your own backups of it; see docs/guides/backups.md, or stop it and run 'blixard volume export %s DIR'",
 		shown, volume)
-}
-
-// describeLocalEdit returns a clause about a file that has changed since a volume got its files, or "".
-func (m mounter) describeLocalEdit(mount specfile.LocalMount, volume *blixardv1.Volume) (clause string) {
-	copied, err := time.Parse(time.RFC3339, volume.Annotations[rollout.ImportAnnotation])
-	if err != nil {
-		copied = volume.CreateTime.AsTime()
-	}
-
-	// The general notes cover the files that are unreadable, or beyond this limit.
-	filesLeft := 10_000
-	_ = filepath.Walk(mount.Source, func(path string, info fs.FileInfo, err error) error {
-		if err == nil && !info.IsDir() && info.ModTime().After(copied) {
-			inGuest := cmp.Or(m.existing[m.service.Name].GetName(), m.service.Name) + ":" + mount.Target + strings.TrimPrefix(path, mount.Source)
-			clause = fmt.Sprintf("; no deploy copies your later edit of %s, but 'blixard cp -a %s %s' does",
-				m.project.Relative(path), quote(path), quote(inGuest))
-		}
-		filesLeft--
-		if clause != "" || filesLeft == 0 {
-			return filepath.SkipAll
-		}
-		return nil
-	})
-	return clause
 }
 
 // largeUploadBytes is the size from which a directory is worth an import, which needs no upload.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
@@ -31,22 +32,29 @@ func LocalVolumeName(project, path string) string {
 	return fmt.Sprintf("%.24s_%s%.16s-%.4x", project, localPrefix, compose.DefaultName(path), hash)
 }
 
+// HasLocalMounts reports whether a deployed VM or container has an upload, or the volume of a local directory.
+func HasLocalMounts(vm *blixardv1.VM) bool {
+	isLocal := func(mount *blixardv1.VolumeMount) bool { return strings.HasPrefix(mount.Disk, localPrefix) }
+	return len(vm.Spec.GetImage().GetFiles()) > 0 || slices.ContainsFunc(vm.Spec.Volumes, isLocal)
+}
+
 // A mounter adds the local mounts of one service to its spec.
 type mounter struct {
 	cli      *cmdclient.Client
 	project  *specfile.Project
 	service  *specfile.Service
 	existing map[string]*blixardv1.VM
+	edits    *Edits
 	storage
 }
 
 // newMounter finds the mounts that the services of a project share. The caller sets the service.
-func newMounter(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM) (mounter, error) {
+func newMounter(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM, edits *Edits) (mounter, error) {
 	stored, err := readStorage(cli, project)
 	if err != nil {
 		return mounter{}, err
 	}
-	m := mounter{cli: cli, project: project, existing: existing, storage: stored}
+	m := mounter{cli: cli, project: project, existing: existing, edits: edits, storage: stored}
 	m.findSharing()
 	return m, nil
 }
@@ -124,12 +132,12 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 
 	switch {
 	case hasDataInVolume && !mount.Live:
-		localEdit := m.describeLocalEdit(mount, volume.old)
-		m.notef("%s is in the volume %s%s", shown, volume.name, localEdit)
+		m.notef("%s is in the volume %s", shown, volume.name)
+		hasEdits := len(m.compareDirectory(mount, volume).unsent) > 0
 
 		// Without a VM, nothing shows whether the service has last used the volume or a live share.
 		mayHaveBeenShared := canShare && len(m.existing) == 0
-		if mayHaveBeenShared && localEdit != "" {
+		if mayHaveBeenShared && hasEdits {
 			m.warnf("%s gets the volume %s, although %s has newer files. If it was a live share, x-blixard.live continues with it.",
 				m.service.Name, volume.name, shown)
 		}
@@ -278,6 +286,9 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 			return err
 		}
 		volumeSpec.SizeBytes = size
+	}
+	if volume.old == nil {
+		annotations[rollout.BaselineAnnotation] = m.compareDirectory(mount, volume).baseline.String()
 	}
 	m.project.Volumes = append(m.project.Volumes, &specfile.Volume{
 		Resource: specfile.Resource{Name: volume.name, Annotations: annotations, Position: mount.Position},

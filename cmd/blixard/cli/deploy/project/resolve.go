@@ -4,11 +4,14 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/compose"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -18,11 +21,12 @@ import (
 
 // Resolve completes the specs of a project with local mounts, digests, free ports and the names of built images.
 // existing has one VM of each deployed service. The flakes must be evaluated. Nothing is uploaded.
-func Resolve(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM, o ImageOptions) error {
+// edits gets the directories that are in volumes.
+func Resolve(cli *cmdclient.Client, project *specfile.Project, existing map[string]*blixardv1.VM, o ImageOptions, edits *Edits) error {
 	resume := cli.SuspendTimeout()
 	defer resume()
 	choosePorts(cli, project, existing)
-	mounts, err := newMounter(cli, project, existing)
+	mounts, err := newMounter(cli, project, existing, edits)
 	if err != nil {
 		return err
 	}
@@ -146,11 +150,44 @@ type Refresh struct {
 	// files has the changed uploads by the name of their VM or container.
 	files map[string][]*blixardv1.MountedFiles
 	vms   []*blixardv1.VM // one of those for each VM, as it was listed
+
+	// deployed has a replica of each added service, and outdated a sentence for each VM that keeps its old files.
+	deployed map[string]*blixardv1.VM
+	outdated []string
+	edits    Edits
+}
+
+// Skip records why a service or a VM keeps its old files.
+func (r *Refresh) Skip(name, why string) {
+	r.outdated = append(r.outdated, output.OneLine(name+" keeps its old files, because "+why))
+}
+
+// Check returns an error if a service lacks the present content of its mounts. The services must have been started.
+func (r *Refresh) Check(cli *cmdclient.Client) error {
+	if len(r.outdated) > 0 {
+		return &failure.Failure{Code: failure.ExitPartial, What: strings.Join(r.outdated, "; "), Next: "blixard compose up -d"}
+	}
+	if r.edits.Err() == nil {
+		return nil
+	}
+
+	for service, replica := range r.deployed {
+		r.deployed[service], _ = cli.GetVM(replica.Name) // without the VM, its edits stay
+	}
+	r.edits.Verify(cli, r.deployed)
+	if unsent := r.edits.Err(); unsent != nil {
+		return unsent
+	}
+	return nil
 }
 
 // Add uploads the files of a service for its replicas. The call completes the spec of the service.
 func (r *Refresh) Add(cli *cmdclient.Client, project *specfile.Project, service *specfile.Service, replicas []*blixardv1.VM) error {
-	mounts, err := newMounter(cli, project, map[string]*blixardv1.VM{service.Name: replicas[0]})
+	if r.deployed == nil {
+		r.deployed = map[string]*blixardv1.VM{}
+	}
+	r.deployed[service.Name] = replicas[0]
+	mounts, err := newMounter(cli, project, map[string]*blixardv1.VM{service.Name: replicas[0]}, &r.edits)
 	if err != nil {
 		return err
 	}
@@ -168,7 +205,7 @@ func (r *Refresh) Add(cli *cmdclient.Client, project *specfile.Project, service 
 		image := proto.CloneOf(replica.Spec.GetImage())
 		hasSameSources := replica.Annotations[mountsAnnotation] == service.Annotations[mountsAnnotation]
 		if !hasSameSources || !replaceUploads(image, service) {
-			fmt.Fprintf(cli.Err, "Warning: %s keeps its old files until 'blixard compose up -d'.\n", replica.Name)
+			r.Skip(replica.Name, "its mounts differ from those of the last deploy")
 			continue
 		}
 		if proto.Equal(image, replica.Spec.GetImage()) {

@@ -1,0 +1,117 @@
+package project
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/guest/archive"
+)
+
+// checkOut makes root a directory with exactly these files.
+func checkOut(t *testing.T, root string, files map[string]string) {
+	t.Helper()
+	if err := os.RemoveAll(root); err != nil {
+		t.Fatal(err)
+	}
+	for name, content := range files {
+		file := filepath.Join(root, name)
+		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(file, []byte(content), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// compareWith compares root with the volume that an earlier comparison has created, or with none.
+func compareWith(root string, first *copiedDirectory) *copiedDirectory {
+	d := &copiedDirectory{
+		project: &specfile.Project{Dir: filepath.Dir(root)},
+		volume:  localVolume{name: "conf", root: root},
+		top:     ".",
+		mounts:  []serviceMount{{service: "app", vm: "app", LocalMount: specfile.LocalMount{Source: root, Target: "/conf"}}},
+	}
+	if first != nil {
+		d.volume.old = &blixardv1.Volume{Annotations: map[string]string{rollout.BaselineAnnotation: first.baseline.String()}}
+	}
+	d.compare()
+	return d
+}
+
+func TestEditsAreFoundByContent(t *testing.T) {
+	type files = map[string]string
+	original := files{"a": "one", "sub/b": "two"}
+	for name, c := range map[string]struct {
+		files          files
+		isOtherMachine bool
+		want           string
+	}{
+		"a fresh checkout":                {files: original},
+		"a checkout without ignored ones": {files: files{"a": "one"}, isOtherMachine: true},
+		"a deleted directory":             {},
+		"an edit of the same size":        {files: files{"a": "uno", "sub/b": "two"}, want: "blixard cp -a ROOT/a app:/conf/a"},
+		"an edit in another checkout":     {files: files{"a": "uno"}, isOtherMachine: true, want: "blixard cp -a ROOT/a app:/conf/a"},
+		"a new file":                      {files: files{"a": "one", "sub/b": "two", "sub/c": ""}, want: "blixard cp -a ROOT/sub/c app:/conf/sub/c"},
+		"a new directory":                 {files: files{"a": "one", "sub/b": "two", "x/y/z": ""}, want: "blixard cp -a ROOT/x/. app:/conf/x"},
+		"a deleted file":                  {files: files{"a": "one"}, want: "blixard exec app -- rm -r /conf/sub/b"},
+	} {
+		root := t.TempDir() + "/conf"
+		checkOut(t, root, original)
+		first := compareWith(root, nil)
+		if c.isOtherMachine {
+			root = t.TempDir() + "/conf"
+		}
+		checkOut(t, root, c.files)
+
+		d := compareWith(root, first)
+		var steps []string
+		for _, edit := range d.unsent {
+			steps = append(steps, strings.ReplaceAll(d.remedy(edit), root, "ROOT"))
+		}
+		if got := strings.Join(steps, "; "); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+
+		d.accept(d.unsent)
+		if again := compareWith(root, d); len(again.unsent) > 0 {
+			t.Errorf("%s: %q remain after they were accepted", name, again.unsent)
+		}
+	}
+}
+
+func TestLargeDirectoryIsComparedByItsParts(t *testing.T) {
+	root := t.TempDir() + "/conf"
+	files := map[string]string{"config": "one"}
+	for i := range 1000 {
+		files[fmt.Sprint("data/", i)] = "row"
+	}
+	checkOut(t, root, files)
+	first := compareWith(root, nil)
+
+	files["data/7"] = "edited"
+	checkOut(t, root, files)
+	d := compareWith(root, first)
+	if !first.baseline.fits() || !slices.Equal(d.unsent, []string{"data"}) {
+		t.Fatalf("the baseline has %d bytes, and the edits are %q", len(first.baseline.String()), d.unsent)
+	}
+
+	var inGuest bytes.Buffer
+	if err := archive.Pack(&inGuest, root+"/data", false); err != nil {
+		t.Fatal(err)
+	}
+	for version, want := range map[*copiedDirectory]bool{first: false, d: true} {
+		got, err := version.local.below("data").matchesArchive("data", bytes.NewReader(inGuest.Bytes()))
+		if got != want || err != nil {
+			t.Errorf("the comparison with the guest returns %t, %v; want %t", got, err, want)
+		}
+	}
+}

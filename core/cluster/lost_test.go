@@ -117,6 +117,11 @@ func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 	}
 }
 
+func TestOnlyLostNodeIsRemovedAsOff(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant", Off: true}, codeInvalid, text.OffNeedsLost, "ant")
+}
+
 func TestRespondingHostIsEvictedButNotConfirmedOff(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	op := &logv1.RemoveNodeOp{Name: "ant", Lost: true, Evict: true}

@@ -218,6 +218,10 @@ const FirstID = 1
 // removeNode removes a node. A host must have no VMs or data, unless it is lost (lost.go). A server
 // is marked as LEAVING, and the leader then removes it from the Raft configuration.
 func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
+	if op.Off && !op.Lost {
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OffNeedsLost, op.Name)
+	}
+
 	old := tx.NodeByName(op.Name)
 	if old == nil {
 		return noNode(op.Name)

@@ -152,7 +152,10 @@ var (
 	NotInitialised   = define("NotInitialised", "the cluster is not initialised", "run 'blixard cluster init'")
 	NotMoving        = define("NotMoving", "the VM %[1]s is not being moved", "'blixard vm get %[1]s' shows its last move")
 	NothingToConfirm = define("NothingToConfirm", "no VM waits for the machines of an earlier cluster", "")
-	OnlyVoter        = define("OnlyVoter",
+	OffNeedsLost     = define("OffNeedsLost",
+		"--off needs --lost, because a node whose machine is off can't leave by itself",
+		"blixard node remove --lost --off %[1]s")
+	OnlyVoter = define("OnlyVoter",
 		"%[1]s is the only server with a vote",
 		"give another node a vote with 'blixard node promote NAME', then repeat the command")
 	OperationUnknown   = define("OperationUnknown", "this server does not support the operation", "upgrade Blixard on all servers")

@@ -48,16 +48,11 @@ func (c *removeCmd) remove(cli *cmdclient.Client) error {
 
 // confirmRemoval asks the user, and returns the request for the confirmed node.
 func (c *removeCmd) confirmRemoval(cli *cmdclient.Client) (*blixardv1.RemoveNodeRequest, error) {
-	if c.Off && !c.Lost {
-		return nil, &failure.Failure{
-			Code: failure.ExitUsage,
-			What: "--off needs --lost",
-			Why:  "a node whose machine is off is removed as lost",
-			Next: "blixard node remove --lost --off " + c.Name,
-		}
+	request := &blixardv1.RemoveNodeRequest{Name: c.Name, Lost: c.Lost, Off: c.Off, Evict: c.Evict}
+	if c.Off && !c.Lost { // the cluster refuses this, so there is nothing to confirm
+		return request, nil
 	}
 
-	request := &blixardv1.RemoveNodeRequest{Name: c.Name, Lost: c.Lost, Off: c.Off, Evict: c.Evict}
 	if c.Lost {
 		confirmed, err := c.confirmLost(cli)
 		if err != nil {

@@ -134,6 +134,7 @@ func drawOp(r *rand.Rand, state *cluster.State) proto.Message {
 func drawNodeOps(r *rand.Rand, node string) []proto.Message {
 	return []proto.Message{
 		&logv1.RemoveNodeOp{Name: node},
+		&logv1.RemoveNodeOp{Name: node, Off: true},
 		&logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(r), Off: toss(r)},
 		&logv1.CordonOp{Name: node, Cordoned: toss(r)},
 		&logv1.DrainOp{Name: node, StopLocal: toss(r), LiveOnly: toss(r), Parallel: r.Uint32N(3)},

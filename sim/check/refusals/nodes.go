@@ -48,6 +48,7 @@ func (p *prediction) nodeOp(op proto.Message) {
 	case *logv1.ReadmitOp:
 		p.readmission(op)
 	case *logv1.RemoveNodeOp:
+		p.must(text.OffNeedsLost, op.Off && !op.Lost)
 		if node := p.node(op.Name); node != nil {
 			p.removal(op, node)
 			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHoldUnlocatedVolume(node))

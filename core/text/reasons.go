@@ -127,7 +127,7 @@ var (
 	NoHostCanRunAbridged      = define("NoHostCanRunAbridged", "no host can run it: %[1]s; and others", "")
 	NoOtherHost               = define("NoOtherHost", "there is no other host", "")
 	NoSuitableHost            = define("NoSuitableHost", "no host can run it now; 'blixard vm explain %[1]s' shows the reasons", "")
-	NodeShutDown              = define("NodeShutDown", "the host has shut down, and runs no VM until its next boot or 'blixard shutdown --cancel' on its machine", "")
+	NodeShutDown              = define("NodeShutDown", "the host has shut down, and runs no VM until its next boot or 'blixard node stop-vms --cancel' on its machine", "")
 	OfflineFrom               = define("OfflineFrom", "offline from %[1]s", "")
 	OldMachineNoLease         = define("OldMachineNoLease", "%[1]s, so VMs such as %[2]s may still run on the earlier machine, and no lease ends them%[3]s", "")
 	OldMachineUntilLease      = define("OldMachineUntilLease",

@@ -92,7 +92,7 @@ func describeWayOut(self core.Identity, others []*logv1.Node) string {
 	}
 	if len(others) > 0 {
 		names := resource.Each(others, (*logv1.Node).GetName)
-		advice += " Before the restore, stop the daemon on " + strings.Join(names, ", ") + ": blixard down --keep-vms."
+		advice += " Before the restore, stop the daemon on " + strings.Join(names, ", ") + ": blixard node stop --keep-vms."
 	}
 	return advice + " If the cluster was restored on another machine, don't restore it again: run the rejoin command that the restore printed."
 }

@@ -25,7 +25,7 @@ const (
 const (
 	// electionsPerDrill is more than one, because the result of an election depends on the phases of the timers.
 	electionsPerDrill = 3
-	// shutdownLimit is the longest time of 'blixard shutdown' (docs/spec/shutdown.md).
+	// shutdownLimit is the longest time of 'blixard node stop-vms' (docs/spec/shutdown.md).
 	shutdownLimit = 12 * time.Minute
 )
 

@@ -23,7 +23,7 @@ func (m *Machine) ShutdownSince(since int64) bool {
 	return m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun
 }
 
-// BeginShutdown does what 'blixard shutdown' does. The request lasts until CancelShutdown or the end of
+// BeginShutdown does what 'blixard node stop-vms' does. The request lasts until CancelShutdown or the end of
 // the boot, also across restarts of the daemon.
 func (m *Machine) BeginShutdown() {
 	m.w.TraceText(m, "shutdown begins")
@@ -36,7 +36,7 @@ func (m *Machine) BeginShutdown() {
 	m.announceShutdown()
 }
 
-// CancelShutdown does what 'blixard shutdown --cancel' does.
+// CancelShutdown does what 'blixard node stop-vms --cancel' does.
 func (m *Machine) CancelShutdown() {
 	m.w.TraceText(m, "shutdown is cancelled")
 	m.ShuttingDown = false
@@ -50,7 +50,7 @@ func (m *Machine) announceShutdown() {
 	}
 }
 
-// HasShutDown reports whether 'blixard shutdown' would return now.
+// HasShutDown reports whether 'blixard node stop-vms' would return now.
 func (m *Machine) HasShutDown() bool {
 	daemonResponds := m.Daemon != nil && !m.Daemon.Paused
 	return m.ShuttingDown && daemonResponds && m.Daemon.Node.Status().Shutdown.Done

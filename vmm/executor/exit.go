@@ -127,7 +127,7 @@ func translateExit(exit shim.Exit, monitor driver.Monitor, wasReady bool) *vmm.E
 		return &vmm.Exit{
 			Code:    signalExitCode(syscall.SIGTERM),
 			Reason:  vocab.HostShutdown,
-			Message: "another program sent SIGTERM to the VM's shim, as at a shutdown without 'blixard shutdown'; the guest may have lost data",
+			Message: "another program sent SIGTERM to the VM's shim, as at a shutdown without 'blixard node stop-vms'; the guest may have lost data",
 		}
 
 	case shim.ReasonSignaled:

@@ -52,10 +52,12 @@ type clusterCmd struct {
 	Rejoin  rejoinCmd  `cmd:"" help:"Shut down this node's guests, and add it to the restored cluster."`
 }
 
-// nodeCmd adds the command for hosts to those of a client.
+// nodeCmd adds the commands for hosts to those of a client.
 type nodeCmd struct {
 	cluster.NodeCmd
-	Restart nodeRestartCmd `cmd:"" help:"Restart the daemon of this machine, to apply its configuration. VMs continue to run."`
+	Restart nodeRestartCmd `cmd:"" group:"Only on this machine:" help:"Restart the daemon, to apply its configuration. VMs continue to run."`
+	Stop    nodeStopCmd    `cmd:"" group:"Only on this machine:" help:"Stop the VMs and the daemon, also for later boots. The data are kept."`
+	StopVMs nodeStopVMsCmd `cmd:"" name:"stop-vms" group:"Only on this machine:" help:"Stop the VMs before the machine is switched off. They start again at the next boot."`
 }
 
 // rootCmd is the grammar of the command line, for kong. A command with the tag docker has Docker's exit
@@ -89,8 +91,6 @@ type rootCmd struct {
 	Web        webcmd.Cmd          `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
 	DevCluster devClusterCmd       `cmd:"" name:"dev-cluster" group:"Clusters:" help:"Run a temporary cluster of several nodes on this machine, for trying things out."`
 	Serve      serveCmd            `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
-	Shutdown   shutdownCmd         `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
-	Down       downCmd             `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
 	Doctor     doctorCmd           `cmd:"" group:"Clusters:" help:"Check whether this machine can run VMs, and show the remedies."`
 	Cluster    clusterCmd          `cmd:"" group:"Clusters:" help:"Create, join or restore a cluster, and manage its settings."`
 	Backup     backup.Cmd          `cmd:"" group:"Clusters:" help:"Back up the cluster and its volumes regularly, and restore them."`

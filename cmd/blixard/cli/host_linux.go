@@ -6,8 +6,8 @@ import "github.com/blixard/blixard/cmd/blixard/cli/host"
 type (
 	devClusterCmd  = host.DevClusterCmd
 	serveCmd       = host.ServeCmd
-	shutdownCmd    = host.ShutdownCmd
-	downCmd        = host.DownCmd
+	nodeStopVMsCmd = host.ShutnodeStopCmd
+	nodeStopCmd    = host.NodeStopCmd
 	doctorCmd      = host.DoctorCmd
 	initCmd        = host.InitCmd
 	joinCmd        = host.JoinCmd

@@ -16,8 +16,8 @@ import (
 type (
 	devClusterCmd  = linuxOnlyCmd
 	serveCmd       = linuxOnlyCmd
-	shutdownCmd    = linuxOnlyCmd
-	downCmd        = linuxOnlyCmd
+	nodeStopVMsCmd = linuxOnlyCmd
+	nodeStopCmd    = linuxOnlyCmd
 	doctorCmd      = linuxOnlyCmd
 	initCmd        = linuxOnlyCmd
 	joinCmd        = linuxOnlyCmd

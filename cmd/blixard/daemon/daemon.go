@@ -172,7 +172,7 @@ func (d *daemon) startUp() ([]net.Listener, error) {
 	d.recordRunDir()
 	d.shutdownListener, err = d.serveShutdown()
 	if err != nil {
-		return nil, fmt.Errorf("open the socket for 'blixard shutdown': %w", err)
+		return nil, fmt.Errorf("open the socket for 'blixard node stop-vms': %w", err)
 	}
 
 	id, isMember, err := core.ReadIdentity(image)

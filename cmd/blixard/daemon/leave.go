@@ -56,14 +56,14 @@ func (d *daemon) prepareToLeave(ctx context.Context, old *liveNode, target *logv
 		if !isSameCluster {
 			return failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, which has other nodes", id.Name, id.ClusterID),
 				"let an admin of that cluster run 'blixard node remove "+id.Name+"', and repeat the command; if that cluster is gone, "+
-					"first run 'blixard shutdown', "+d.setAsideAdvice())
+					"first run 'blixard node stop-vms', "+d.setAsideAdvice())
 		}
 	}
 
 	// The node is no longer a member: it has learned of its removal, or a server of its own cluster doesn't list it.
 	if hasLiveVMs(d.cfg.RunDir) {
 		return failedPrecondition("this node is no longer a member of its cluster, and still runs VMs",
-			"stop them with 'blixard shutdown', and repeat the command; their disks are kept")
+			"stop them with 'blixard node stop-vms', and repeat the command; their disks are kept")
 	}
 	if !isSameCluster {
 		if err := d.replaceAllowed(joining); err != nil {
@@ -96,7 +96,7 @@ func (d *daemon) replaceKey() error {
 
 // setAsideAdvice returns the commands after which this machine has no node, and has lost no data.
 func (d *daemon) setAsideAdvice() string {
-	return fmt.Sprintf("'blixard down' and 'mv -T %s %[1]s.old'", d.cfg.DataDir)
+	return fmt.Sprintf("'blixard node stop' and 'mv -T %s %[1]s.old'", d.cfg.DataDir)
 }
 
 // checkEmpty returns an error if the cluster of only this node has data of its users. The node takes no

@@ -66,7 +66,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.DiskContents, in *loop.
 	// The node must get the shutdown before the executor's inventory, so that it starts no VM in between.
 	shuttingDown := d.shutdown.isRequested()
 	if shuttingDown {
-		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard shutdown --cancel'")
+		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard node stop-vms --cancel'")
 		in.Put(core.Shutdown{})
 	}
 

@@ -75,7 +75,7 @@ func (d *daemon) checkNoClusterResponds(ctx context.Context, backup *cluster.Sta
 	}
 	if alive := d.oldServers(ctx, backup, self.ID); len(alive) > 0 {
 		return failedPrecondition("the old cluster is still running: "+strings.Join(alive, "; "),
-			"stop all of its servers first with 'blixard down --keep-vms', and start a surviving one again only for its 'blixard cluster rejoin': "+
+			"stop all of its servers first with 'blixard node stop --keep-vms', and start a surviving one again only for its 'blixard cluster rejoin': "+
 				"as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
 	return nil

@@ -24,7 +24,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// 'blixard shutdown' and the daemon share two files in the run directory. NODE stands for the data
+// 'blixard node stop-vms' and the daemon share two files in the run directory. NODE stands for the data
 // directory, because nodes may share a run directory.
 //
 //	shutdown-NODE.BOOT   exists during a shutdown, so that it outlasts the daemon, but not the boot
@@ -195,11 +195,11 @@ func Shutdown(ctx context.Context, cfg *Config, stderr io.Writer) error {
 			Code: failure.ExitError,
 			What: "the VMs of this machine were not stopped",
 			Why:  err.Error(),
-			Next: "repeat the command with the flags of the node's 'blixard serve'; 'blixard shutdown --cancel' starts the VMs again",
+			Next: "repeat the command with the flags of the node's 'blixard serve'; 'blixard node stop-vms --cancel' starts the VMs again",
 		}
 	}
 
-	fmt.Fprintln(stderr, "No VM runs on this machine. VMs start again at the next boot, or after 'blixard shutdown --cancel'.")
+	fmt.Fprintln(stderr, "No VM runs on this machine. VMs start again at the next boot, or after 'blixard node stop-vms --cancel'.")
 	return nil
 }
 

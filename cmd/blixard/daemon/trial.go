@@ -51,7 +51,7 @@ func (d *daemon) checkNoTrial() error {
 		return nil
 	}
 	return failedPrecondition("this machine has a trial restore, which can't become another one or the real cluster",
-		"'blixard cluster restore' shows its result; to end it, run 'blixard down', and delete the directory "+d.cfg.DataDir)
+		"'blixard cluster restore' shows its result; to end it, run 'blixard node stop', and delete the directory "+d.cfg.DataDir)
 }
 
 // BeginTrial starts a trial restore on this node. Unlike Restore, it opens no port, contacts no node of the backup, and signs no proof.

@@ -90,7 +90,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		t.Errorf("the VM did not keep running:\n%s", out)
 	}
 	first.AwaitOutput("does not allow process VMs", "vm", "explain", "web")
-	first.Fails(failure.ExitConflict, []string{"other machines"}, "down")
+	first.Fails(failure.ExitConflict, []string{"other machines"}, "node", "stop")
 
 	names := strings.Fields(first.Must("node", "list", "-o", "name"))
 	machines[1].Must("auth", "can-i", "administer")
@@ -107,7 +107,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		}
 		return nil
 	})
-	machines[1].Must("down")
+	machines[1].Must("node", "stop")
 	machines[1].Must("vm", "start", "web") // the node opens its port again
 
 	user := laptop(t)

@@ -90,7 +90,7 @@ func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 	ran.paste("blixard node restart")
 	first.refused("blixard vm delete -y web || true; "+create, "does not allow process VMs")
 
-	initialized.paste("blixard cluster init --allow nix && blixard node invite --advertise 192.0.2.3:7000 && blixard down")
+	initialized.paste("blixard cluster init --allow nix && blixard node invite --advertise 192.0.2.3:7000 && blixard node stop")
 	if r := initialized.shell("blixard cluster join - --allow process --advertise "+initialized.address, first.paste("blixard node invite 2>&1").out); r.code != 0 {
 		t.Fatal(r)
 	}
@@ -371,7 +371,7 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 	n2.PowerOff()
 	n3.PowerOff()
 	n1.AwaitNoQuorum("There is no quorum")
-	n1.follow(n1.refused("blixard down", "runs VMs").next(0))
+	n1.follow(n1.refused("blixard node stop", "runs VMs").next(0))
 	if len(n1.node.RunningVMs()) != 1 {
 		t.Error("the VM has ended with its daemon")
 	}

@@ -60,7 +60,7 @@ volumes: {data: {}}
 	} {
 		t.Log(upgrade.name)
 		if upgrade.goesDown {
-			c.Must("compose", "-f", dir+"/compose.yaml", "down")
+			c.Must("compose", "-f", dir+"/compose.yaml", "node", "stop")
 		}
 		write(upgrade.compose, "two")
 		c.Must("deploy", "-y", "--prune", dir)

@@ -238,7 +238,7 @@ func TestStartsAreRequestedInTheOrderOfDependencies(t *testing.T) {
 	m.Must("start", "a", "b", "c")
 	checkOrder("after start")
 
-	m.Must("down")
+	m.Must("node", "stop")
 	m.Must("deploy", dir)
 	checkOrder("after down")
 }

@@ -229,7 +229,7 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	c.Must("node", "label", mirror.Name, "slow=yes")
 	c.Must("vm", "create", "slow", "--require", "slow=yes", "--stop-timeout", "5m", "--process", "--", "/bin/sh", "-c", program)
 	c.AwaitOutput("up", "logs", "--no-saved", "slow")
-	shutdown := c.Command(t.Context(), append([]string{"shutdown"}, mirror.Node.Command().Args[2:]...)...)
+	shutdown := c.Command(t.Context(), append([]string{"node", "stop-vms"}, mirror.Node.Command().Args[2:]...)...)
 	mirror.must(shutdown.Start())
 	c.AwaitOutput("stopping", "logs", "--no-saved", "slow")
 	before := orPanic(os.ReadFile(filepath.Join(copyDirs(mirror)[0], blockserver.DiskFile)))

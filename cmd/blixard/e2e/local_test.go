@@ -55,8 +55,8 @@ func newLocal(t testing.TB) *machine {
 	m.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + dirs.DataDir, "BLIXARD_RUN_DIR=" + dirs.RunDir}
 	t.Cleanup(func() {
 		if onDemand.Exists() {
-			if r := m.Run("down"); r.code != 0 {
-				t.Errorf("down: %v", r)
+			if r := m.Run("node", "stop"); r.code != 0 {
+				t.Errorf("node stop: %v", r)
 			}
 		}
 		if t.Failed() {
@@ -87,7 +87,7 @@ func TestLocalClusterStartsOnDemand(t *testing.T) {
 	l := newLocal(t).allowProcesses()
 	l.Fails(failure.ExitError, []string{"no cluster on this machine", "blixard run IMAGE"}, "vm", "list")
 	l.Fails(failure.ExitError, []string{"no cluster on this machine"}, "vm", "start", "web")
-	l.Fails(failure.ExitConflict, []string{"no local cluster"}, "down")
+	l.Fails(failure.ExitConflict, []string{"no local cluster"}, "node", "stop")
 	r := l.Run("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	if r.code != 0 || !strings.Contains(r.err, "Started a cluster on this machine") {
 		t.Fatalf("the first VM: %v", r)
@@ -114,8 +114,8 @@ func TestLocalClusterStartsOnDemand(t *testing.T) {
 
 	l.Must("vm", "create", "off", "--process", "--", "/bin/sleep", "1000")
 	l.Must("vm", "stop", "off")
-	l.Must("down")
-	l.Must("down") // nothing is left to do
+	l.Must("node", "stop")
+	l.Must("node", "stop") // nothing is left to do
 	if syscall.Kill(first, 0) == nil {
 		t.Errorf("after down, the VM still runs as process %d", first)
 	}
@@ -148,7 +148,7 @@ func TestLocalClusterStartsOnce(t *testing.T) {
 	if log, err := os.ReadFile(l.node.LogFile); err != nil || strings.Count(string(log), "msg=ready") != 1 {
 		t.Errorf("%v\n%s", err, log)
 	}
-	l.Must("down")
+	l.Must("node", "stop")
 	if err := os.WriteFile(filepath.Join(l.node.DataDir, "artifacts"), nil, 0o600); err == nil {
 		t.Fatal("the daemon has no directory for artifacts")
 	}
@@ -178,7 +178,7 @@ func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 	putFile(t, filepath.Join(l.node.DataDir, "local.json"), "")
 	login := l.env
 	l.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + l.node.DataDir}
-	r := l.Run("down")
+	r := l.Run("node", "stop")
 	l.env = login
 	if r.code != 0 || !strings.Contains(r.err, "damaged") || l.node.Attach() == nil || len(l.node.RunningVMs()) > 0 {
 		t.Fatalf("down has not stopped the daemon and its VM: %v", r)
@@ -186,7 +186,7 @@ func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 	putFile(t, filepath.Join(l.node.DataDir, "local.json"), "")
 	l.Must("vm", "start", "web")
 
-	// A command was interrupted before it had started the VMs of 'down' again.
+	// A command was interrupted before it had started the VMs of 'node stop' again.
 	l.Must("vm", "stop", "web")
 	putFile(t, filepath.Join(l.node.DataDir, "local.json"), `{"starting": true, "vms": {"web": ""}}`)
 	l.Must("vm", "list")
@@ -202,13 +202,13 @@ func TestDoctorNamesShutdown(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t).allowProcesses()
 	l.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
-	shutdown := []string{"shutdown", "--data-dir", l.node.DataDir, "--run-dir", l.node.RunDir}
+	shutdown := []string{"node", "stop-vms", "--data-dir", l.node.DataDir, "--run-dir", l.node.RunDir}
 	l.Must(shutdown...)
-	if r := l.Run("doctor"); !strings.Contains(r.out, "shutdown --cancel") {
+	if r := l.Run("doctor"); !strings.Contains(r.out, "stop-vms --cancel") {
 		t.Errorf("doctor does not name the shutdown: %v", r)
 	}
 	l.Must(append(shutdown, "--cancel")...)
-	if r := l.Run("doctor"); strings.Contains(r.out, "shutdown --cancel") {
+	if r := l.Run("doctor"); strings.Contains(r.out, "stop-vms --cancel") {
 		t.Errorf("doctor names a cancelled shutdown: %v", r)
 	}
 }

@@ -92,7 +92,7 @@ func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
 	holder.Start()
 	o.AwaitReady()
 
-	next.must(o.Command(testContext(t), "shutdown", "--data-dir", next.DataDir, "--run-dir", next.RunDir).Run())
+	next.must(o.Command(testContext(t), "node", "stop-vms", "--data-dir", next.DataDir, "--run-dir", next.RunDir).Run())
 	last := o.awaitHolder(address, next)
 	o.Must("address", "delete", address)
 	o.Eventually(time.Minute, "the release", func() error {

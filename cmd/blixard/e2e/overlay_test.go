@@ -259,7 +259,7 @@ func TestOverlayReportsProblemsAndCleansUp(t *testing.T) {
 	}
 	o.Must("node", "remove", "-y", n3.Name)
 	o.Eventually(time.Minute, "the removed node is clean", func() error { return isClean(n3) })
-	shutdown := o.Command(testContext(t), "shutdown", "--data-dir", n2.DataDir, "--run-dir", n2.RunDir)
+	shutdown := o.Command(testContext(t), "node", "stop-vms", "--data-dir", n2.DataDir, "--run-dir", n2.RunDir)
 	n2.must(shutdown.Run())
 	n2.Stop()
 	n2.must(isClean(n2))

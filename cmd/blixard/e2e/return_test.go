@@ -28,7 +28,7 @@ func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 	n1.Must("node", "remove", "-y", "--evict", "n2")
 	n2.AwaitNoQuorum("was removed")
 	n2.Fails(failure.ExitDenied, []string{"this node was removed"}, "vm", "list")
-	n2.Must("shutdown")
+	n2.Must("node", "stop-vms")
 	n2.Must("cluster", "join", n1.invite("--role", "host"))
 	n2.Must("node", "list")
 	n1.AwaitOutput("no record of this volume", "disk", "list", "--orphaned")

@@ -13,9 +13,9 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// shutDown runs 'blixard shutdown' with the flags of the node's serve.
+// shutDown runs 'blixard node stop-vms' with the flags of the node's serve.
 func (c *Cluster) shutDown(n *Node, flags ...string) {
-	c.Must(append(append([]string{"shutdown"}, flags...), n.Node.Command().Args[2:]...)...)
+	c.Must(append(append([]string{"node", "stop-vms"}, flags...), n.Node.Command().Args[2:]...)...)
 }
 
 // createSaver creates a VM that never restarts, and takes a while to add a line to a file when it is stopped.

@@ -205,7 +205,7 @@ func TestRunWithoutRoot(t *testing.T) {
 		}
 		return r.out
 	}
-	defer must("down")
+	defer must("node", "stop")
 	if out := must("run", "--rm", image, "sh", "-c", "touch /file /data/file && id -un && ls /sys/class/net"); !strings.HasPrefix(out, "root\ne") {
 		t.Errorf("the output is %q", out)
 	}
@@ -249,7 +249,7 @@ func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 	await("test -s /starts && sync")
 	c.Must("vm", "restart", "machine")
 	await("test $(wc -l </starts) = 2")
-	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+packaging.DaemonUnit+"; systemctl is-enabled "+packaging.DaemonUnit+" || :")
+	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard node stop; systemctl is-active "+packaging.DaemonUnit+"; systemctl is-enabled "+packaging.DaemonUnit+" || :")
 }
 
 func TestImageUpdateAndRollback(t *testing.T) {

@@ -43,7 +43,7 @@ func testRemoveAndPurge(m machine) {
 	m.ensurePackage()
 	m.run("blixard start qemu")
 	m.await(`^removal\nstopped\nstarted\z`, "blixard exec qemu cat /history")
-	m.run("blixard down")
+	m.run("blixard node stop")
 }
 
 // The doctor accepts a machine that runs VMs, and names the remedy when QEMU is missing.

@@ -35,7 +35,7 @@ func testPowerCutAfterFirstStart(m machine) {
 	for _, login := range logins {
 		login.run("blixard rm -f sleeper")
 	}
-	m.asUser().run("blixard down")
+	m.asUser().run("blixard node stop")
 }
 
 func testDaemonRestart(m machine) {
@@ -75,14 +75,14 @@ func testUserCgroups(m machine) {
 	user.run(createProcess + "; blixard rm -f sleeper")
 	user.expect("true", suspends)
 
-	user.run("blixard down")
+	user.run("blixard node stop")
 	user.expect("true", fmt.Sprintf(inScope, "yes"))
 	user.expect("^no$|false", fmt.Sprintf(inScope, "no"))
 }
 
-// 'blixard down' stops a user's node without XDG_RUNTIME_DIR, as in a job of cron.
+// 'blixard node stop' stops a user's node without XDG_RUNTIME_DIR, as in a job of cron.
 func testDownWithoutSession(m machine) {
 	m.asUser().ensureVM("qemu")
-	m.run("cd /; setpriv --reuid alice --regid alice --init-groups --reset-env blixard down")
+	m.run("cd /; setpriv --reuid alice --regid alice --init-groups --reset-env blixard node stop")
 	m.expect(`\A\z`, "pgrep -a -u alice 'blixard|qemu' || true")
 }

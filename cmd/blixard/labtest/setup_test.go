@@ -90,11 +90,11 @@ func (m machine) deleteNode() {
 		manager = "--user"
 	}
 
-	// A failed story may leave guests, and 'blixard down' refuses to stop those of a cluster. Later stories would fail too.
+	// A failed story may leave guests, and 'blixard node stop' refuses to stop those of a cluster. Later stories would fail too.
 	if m.t.Failed() {
 		m.succeeds("systemctl " + manager + " stop blixard-guests")
 	}
-	m.run(fmt.Sprintf("[ ! -e %[1]s/local.json ] || blixard down; rm -rf %[1]s %[2]s", data, settings))
+	m.run(fmt.Sprintf("[ ! -e %[1]s/local.json ] || blixard node stop; rm -rf %[1]s %[2]s", data, settings))
 }
 
 // expectUndisturbed checks that a step replaces the daemon, and that the guests continue.

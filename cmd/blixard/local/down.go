@@ -16,7 +16,7 @@ import (
 
 // Down stops the daemon, and the VMs unless keepVMs is set. The next start runs these VMs again.
 func (m *Machine) Down(ctx context.Context, keepVMs bool) error {
-	lock, err := m.lockExisting(ctx, "stop", "run 'blixard shutdown' with its flags to stop its VMs, and then send it SIGTERM")
+	lock, err := m.lockExisting(ctx, "stop", "run 'blixard node stop-vms' with its flags to stop its VMs, and then send it SIGTERM")
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func drainFirstError(cluster *blixardv1.Cluster) error {
 	name := cluster.GetStatus().GetNode()
 	next := "blixard node drain --stop-local " + name
 	if !cluster.GetStatus().GetQuorum() {
-		next = "no VM can move without a quorum, but 'blixard down --keep-vms' stops only the daemon"
+		next = "no VM can move without a quorum, but 'blixard node stop --keep-vms' stops only the daemon"
 	}
 	return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: next}
 }

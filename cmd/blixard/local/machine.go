@@ -48,12 +48,12 @@ type Machine struct {
 
 // machineState is DATA/local.json.
 type machineState struct {
-	// Down is true after 'blixard down'. Otherwise, the next command starts a node that does not
+	// Down is true after 'blixard node stop'. Otherwise, the next command starts a node that does not
 	// run, as after a reboot.
 	Down bool `json:"down"`
 	// Starting is true while a command starts VMs again. After an interruption, the next command continues.
 	Starting bool `json:"starting,omitempty"`
-	// VMs are the uids of the VMs that 'blixard down' has stopped, by name.
+	// VMs are the uids of the VMs that 'blixard node stop' has stopped, by name.
 	VMs map[string]string `json:"vms,omitempty"`
 }
 
@@ -214,7 +214,7 @@ func (m *Machine) readState() machineState {
 	var state machineState
 	err := readJSON(m.stateFile(), &state)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		fmt.Fprintf(m.out.Messages, "Ignoring the damaged file %s (%v). VMs that 'blixard down' has stopped need 'blixard start'.\n", m.stateFile(), err)
+		fmt.Fprintf(m.out.Messages, "Ignoring the damaged file %s (%v). VMs that 'blixard node stop' has stopped need 'blixard start'.\n", m.stateFile(), err)
 		return machineState{}
 	}
 	return state

@@ -54,7 +54,7 @@ func (m *Machine) printFirstStart(demand cmdclient.Demand) {
 	if demand.NoInit {
 		fmt.Fprintf(m.out.Messages, "Started a node on this machine. Its data are in %s.\n", m.Node.DataDir)
 	} else {
-		fmt.Fprintf(m.out.Messages, "Started a cluster on this machine. Its data are in %s, and 'blixard down' stops it.\n", m.Node.DataDir)
+		fmt.Fprintf(m.out.Messages, "Started a cluster on this machine. Its data are in %s, and 'blixard node stop' stops it.\n", m.Node.DataDir)
 	}
 }
 
@@ -75,7 +75,7 @@ func (m *Machine) printWarnings() {
 func (m *Machine) BootProblem() (what, next string) {
 	const noService = "the node is not a service, so its VMs don't start at boot"
 	if !hasSystemd() {
-		return noService, "let your init system run 'blixard serve', and 'blixard shutdown' before a shutdown"
+		return noService, "let your init system run 'blixard serve', and 'blixard node stop-vms' before a shutdown"
 	}
 	if m.Service == nil {
 		configFile := filepath.Join(daemon.ConfigDir(), daemon.ConfigName)
@@ -220,7 +220,7 @@ func (m *Machine) startError(ctx context.Context, err error) error {
 	return f
 }
 
-// restartVMs starts the VMs that 'blixard down' has stopped. A failed start is printed, and does not
+// restartVMs starts the VMs that 'blixard node stop' has stopped. A failed start is printed, and does not
 // fail the command.
 func (m *Machine) restartVMs(ctx context.Context, uidByName map[string]string) error {
 	c := m.Node.Dial()

@@ -88,12 +88,12 @@ func reboot(s *strike) {
 	defer m.diskInUse.Unlock()
 	defer m.holdDaemon()()
 
-	s.describe("blixard shutdown on %s", m.Name)
+	s.describe("blixard node stop-vms on %s", m.Name)
 	ctx, cancel := context.WithTimeout(s.ctx, operatorTimeout)
 	defer cancel()
 	serve := m.Command()
-	args := slices.Clone(serve.Args)
-	args[slices.Index(args, "serve")] = "shutdown"
+	at := slices.Index(serve.Args, "serve")
+	args := slices.Concat(serve.Args[:at], []string{"node", "stop-vms"}, serve.Args[at+1:])
 	shutdown := exec.CommandContext(ctx, args[0], args[1:]...)
 	shutdown.Env = serve.Env
 	shutdown.WaitDelay = time.Second

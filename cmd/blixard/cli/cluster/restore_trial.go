@@ -130,5 +130,5 @@ func printTrial(w io.Writer, report *blixardv1.TrialReport) {
 		fmt.Fprintf(w, ", of which the data took %s", report.DataDuration.AsDuration().Round(time.Second))
 	}
 	fmt.Fprintln(w, ".")
-	fmt.Fprintln(w, "Check the data with 'blixard exec'. To end the trial, run 'blixard down' and delete the node's data directory, which has your secrets.")
+	fmt.Fprintln(w, "Check the data with 'blixard exec'. To end the trial, run 'blixard node stop' and delete the node's data directory, which has your secrets.")
 }

@@ -15,9 +15,9 @@ type NodeFinder func(context.Context, *output.Terminal, Demand) (address string,
 type StartPolicy int
 
 const (
-	// StartUnlessDown starts an existing node, as after a reboot, but not after 'blixard down'.
+	// StartUnlessDown starts an existing node, as after a reboot, but not after 'blixard node stop'.
 	StartUnlessDown StartPolicy = iota
-	// StartIfExists also starts the node after 'blixard down'.
+	// StartIfExists also starts the node after 'blixard node stop'.
 	StartIfExists
 	// StartAlways also creates the node.
 	StartAlways
@@ -53,6 +53,6 @@ func (d Demand) AlreadyRunningError() error {
 		Code: failure.ExitConflict,
 		What: flags + " can't be applied",
 		Why:  "the node is already running",
-		Next: "run 'blixard down' and repeat the command, or move " + flags + " to the node's 'blixard serve'",
+		Next: "run 'blixard node stop' and repeat the command, or move " + flags + " to the node's 'blixard serve'",
 	}
 }

@@ -120,12 +120,16 @@ Ctrl-C ends everything, VMs included.
 	return nil
 }
 
-// DownCmd stops the local cluster.
-type DownCmd struct {
+// NodeStopCmd is 'blixard node stop'.
+type NodeStopCmd struct {
 	KeepVMs bool `name:"keep-vms" help:"Stop only the daemon. The VMs run until their leases end."`
 }
 
-func (c *DownCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
+func (c *NodeStopCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
+	if err := requireThisMachine(g, "stopped"); err != nil {
+		return err
+	}
+
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
 	if err := localMachine(t).Down(limited, c.KeepVMs); err != nil {
@@ -139,8 +143,8 @@ func (c *DownCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Termina
 type NodeRestartCmd struct{}
 
 func (c *NodeRestartCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
-	if len(g.Server) > 0 || g.Context != "" {
-		return failure.Usagef("only the node of this machine can be restarted: run the command on the node's machine, without --server and --context")
+	if err := requireThisMachine(g, "restarted"); err != nil {
+		return err
 	}
 
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
@@ -150,4 +154,12 @@ func (c *NodeRestartCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.
 	}
 	fmt.Fprintln(t.Err, "The daemon of this machine has restarted.")
 	return nil
+}
+
+// requireThisMachine returns an error if the flags select a node. action is a participle, such as "stopped".
+func requireThisMachine(g *cmdclient.Flags, action string) error {
+	if len(g.Server) == 0 && g.Context == "" {
+		return nil
+	}
+	return failure.Usagef("only the node of this machine can be %s: run the command on the node's machine, without --server and --context", action)
 }

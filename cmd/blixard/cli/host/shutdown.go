@@ -11,13 +11,13 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
-// ShutdownCmd is 'blixard shutdown'. The flags of serve identify the node.
-type ShutdownCmd struct {
+// NodeStopVMsCmd is 'blixard node stop-vms'. The flags of serve identify the node.
+type NodeStopVMsCmd struct {
 	Cancel bool     `help:"Start the VMs again without a reboot."`
 	Node   ServeCmd `embed:"" group:"Flags of the node's 'blixard serve':"`
 }
 
-func (c *ShutdownCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
+func (c *NodeStopVMsCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Terminal) error {
 	cfg, err := c.loadConfig(g, t)
 	if err != nil {
 		return err
@@ -30,7 +30,7 @@ func (c *ShutdownCmd) Run(ctx context.Context, g *cmdclient.Flags, t *output.Ter
 
 // loadConfig returns the configuration of the node. If its file is invalid, only the directories are taken
 // from it, because an edit since the daemon's start must not cost the guests their data.
-func (c *ShutdownCmd) loadConfig(g *cmdclient.Flags, t *output.Terminal) (*daemon.Config, error) {
+func (c *NodeStopVMsCmd) loadConfig(g *cmdclient.Flags, t *output.Terminal) (*daemon.Config, error) {
 	node := &c.Node
 	cfg, err := node.loadConfig(g)
 	if err == nil || node.Config == "" {

@@ -27,7 +27,7 @@ func (d doctor) checkConfig() *check {
 func (d doctor) checkService(ctx context.Context) *check {
 	const unit = packaging.DaemonUnit
 	if d.IsRunning() && daemon.IsShutDown(&d.Config) {
-		return warning("the node starts no VM, because of 'blixard shutdown'", "run 'blixard shutdown --cancel' as the user of the node")
+		return warning("the node starts no VM, because of 'blixard node stop-vms'", "run 'blixard node stop-vms --cancel' as the user of the node")
 	}
 	if what, next := d.BootProblem(); what != "" {
 		return warning(what, next)

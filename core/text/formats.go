@@ -5,7 +5,7 @@ const (
 	// OldDataAdvice is for a data directory, or a cluster that still runs the old version.
 	OldDataAdvice = "nothing was changed: with the old version, first " + leaveOldVersion
 
-	// OldBackupAdvice is for the file of 'cluster backup', and for a repository.
+	// OldBackupAdvice is for the file of 'cluster save-state', and for a repository.
 	OldBackupAdvice = "nothing was changed: with the old version, first restore the backup if its cluster is gone, " + leaveOldVersion +
 		"; new backups need an empty target"
 

@@ -50,7 +50,7 @@ func (s clusterService) RestoreCluster(
 	case errors.Is(err, cluster.ErrBehind):
 		return nil, apierr.FailedPrecondition(err.Error(), "use a backup from before the upgrade, or install the newer version on this node")
 	case err != nil:
-		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster backup'")
+		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster save-state'")
 	}
 
 	secrets, hostKeys := s.keys.CountUnreadable(state)

@@ -44,7 +44,7 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 		running.Go(func() {
 			for _, command := range []string{
 				"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "logs a", "logs -f a", "stats", "vm list -w",
-				"events", "events -f", "node list", "node drain a", "cluster status", "cluster backup -", "volume create a --size 1", "snapshot list",
+				"events", "events -f", "node list", "node drain a", "cluster status", "cluster save-state -", "volume create a --size 1", "snapshot list",
 			} {
 				isStream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"
 				lacksLeader := strings.Contains(leaderless.URL, servers)

@@ -367,7 +367,7 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 	fresh := ms[3]
 	n1.env = append(n1.env, "BLIXARD_ALLOW=process")
 	joinAll(n1, n2, n3)
-	n1.paste("blixard vm create web --process -- /bin/sleep 1000 && blixard cluster backup " + fresh.home + "/last.backup")
+	n1.paste("blixard vm create web --process -- /bin/sleep 1000 && blixard cluster save-state " + fresh.home + "/last.backup")
 	n2.PowerOff()
 	n3.PowerOff()
 	n1.AwaitNoQuorum("There is no quorum")
@@ -407,7 +407,7 @@ func TestMachineThatHasTriedBlixardRestores(t *testing.T) {
 	ms := newMachines(t, 2)
 	lost := ms[0]
 	next := ms[1]
-	lost.paste("blixard cluster init && blixard network create shop && blixard cluster backup " + next.home + "/last.backup")
+	lost.paste("blixard cluster init && blixard network create shop && blixard cluster save-state " + next.home + "/last.backup")
 	lost.PowerOff()
 	next.paste("BLIXARD_ALLOW=process blixard vm create web --process -- /bin/sleep 1000")
 	next.refused("blixard cluster restore last.backup", "or with -y")

@@ -124,7 +124,7 @@ var disasters = []row{
 			}
 		}
 	}, true},
-	{"cluster backup, cluster restore, cluster rejoin, cluster accept-disks", "==========", (*matrix).restoreCluster, false},
+	{"cluster save-state, cluster restore, cluster rejoin, cluster accept-disks", "==========", (*matrix).restoreCluster, false},
 	{"volume recover", "==========", (*matrix).recoverVolume, false},
 }
 
@@ -896,7 +896,7 @@ func (m *matrix) loseHost() {
 // restarts.
 func (m *matrix) restoreCluster() {
 	file := filepath.Join(m.dir, "backup")
-	m.Must("cluster", "backup", file)
+	m.Must("cluster", "save-state", file)
 	for range 2 {
 		for _, vm := range m.existingVMs() {
 			from := m.HostOf(vm).Name

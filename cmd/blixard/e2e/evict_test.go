@@ -179,7 +179,7 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	if online.storedCA() != fingerprint {
 		t.Error("the command has not waited for the host")
 	}
-	for _, want := range []string{"blixard cluster backup", "blixard context trust " + fingerprint, "user ann", "respond: " + offline.Name,
+	for _, want := range []string{"blixard cluster save-state", "blixard context trust " + fingerprint, "user ann", "respond: " + offline.Name,
 		"blixard vm key --replace db", "blixard secret create password --replace"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is not in the output:\n%s", want, out)

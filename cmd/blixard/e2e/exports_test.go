@@ -21,9 +21,9 @@ func TestEachExportLeavesAnEventAndALogLine(t *testing.T) {
 	c.Must("image", "upload", c.dir+"/file", "source")
 
 	ann := c.newLogin(t, "ann", "admin")
-	ann.Must("cluster", "backup", c.dir+"/state")
+	ann.Must("cluster", "save-state", c.dir+"/state")
 	ann.Must("backup", "sheet", "-")
-	c.newLogin(t, "eve", "editor").Fails(failure.ExitDenied, nil, "cluster", "backup", "-")
+	c.newLogin(t, "eve", "editor").Fails(failure.ExitDenied, nil, "cluster", "save-state", "-")
 	api := c.Client().API
 	orPanic(0, firstError(api.Disk.ReadDisk(t.Context(), &blixardv1.ReadDiskRequest{Volume: "archive"})))
 	orPanic(0, firstError(api.Image.DownloadImage(t.Context(), &blixardv1.DownloadImageRequest{Name: "source"})))
@@ -49,7 +49,7 @@ func TestExportWithoutQuorumGetsItsEventLater(t *testing.T) {
 	c.Node(2).Stop()
 	c.Node(3).Stop()
 
-	c.Must(c.Node(1).atSocket("cluster", "backup", "--stale", c.dir+"/state")...)
+	c.Must(c.Node(1).atSocket("cluster", "save-state", "--stale", c.dir+"/state")...)
 	c.Node(2).Start().Await()
 	c.AwaitOutput(fmt.Sprintf("local/n1/%d downloads the cluster's state", os.Getuid()), "events")
 }

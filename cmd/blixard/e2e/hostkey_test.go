@@ -56,7 +56,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	}
 	c.Must("vm", "migrate", "web") // the disk with the key does not prevent a live move
 
-	c.Must("cluster", "backup", filepath.Join(c.dir, "backup"))
+	c.Must("cluster", "save-state", filepath.Join(c.dir, "backup"))
 	secretLine := bytes.Split(key.PrivateFile(), []byte("\n"))[4]
 	var copies []string
 	for _, dir := range []string{c.dir, c.world} { // databases, logs, the backup and the Nix store

@@ -151,7 +151,7 @@ func TestEachNewIdentityEndsTheEarlierInstances(t *testing.T) {
 		},
 		"a restored cluster": func(c *Cluster, n *Node) {
 			backup := filepath.Join(c.dir, "backup")
-			c.Must("cluster", "backup", backup)
+			c.Must("cluster", "save-state", backup)
 			c.Node(1).Lose()
 			n.Start().Await()
 			c.Must("--server", n.Socket(), "-y", "cluster", "restore", backup)

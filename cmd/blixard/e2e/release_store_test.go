@@ -61,7 +61,7 @@ func TestStoreRelease(t *testing.T) {
 			}
 		}
 	})
-	c.Must("cluster", "backup", c.path(storedFirstBackup))
+	c.Must("cluster", "save-state", c.path(storedFirstBackup))
 
 	c.storeAccess()
 	c.storeVolume()
@@ -71,7 +71,7 @@ func TestStoreRelease(t *testing.T) {
 	for _, kind := range []string{"vm", "volume", "snapshot", "image", "network", "secret"} {
 		putFile(t, c.path(storedLists, kind+".json"), c.Must(kind, "list", "--output=json"))
 	}
-	c.Must("cluster", "backup", c.path(storedLastBackup))
+	c.Must("cluster", "save-state", c.path(storedLastBackup))
 
 	// After a kill, the last change is only in the write-ahead log.
 	c.Must("network", "create", "last")

@@ -29,7 +29,7 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	n1.createOn("n2", create("old")...)
 	n1.Must("volume", "create", "data", "--size", "8")
 	n1.Must("token", "create", "script")
-	n1.Must("cluster", "backup", "last.backup")
+	n1.Must("cluster", "save-state", "last.backup")
 	web := create("web", "--volume", "data", "--cmdline", "blixard.note=data")
 	n1.createOn("n2", web...)
 	n1.awaitTick("web", 1)

@@ -23,7 +23,7 @@ func (bed *testbed) loseCluster() (n4 *testbedMachine) {
 	n1.createOn("n2", createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "--no-saved", "db")
 	n1.Must("token", "create", "revoked-later")
-	n1.Must("cluster", "backup", "last.backup")
+	n1.Must("cluster", "save-state", "last.backup")
 	for _, m := range bed.machines {
 		m.PowerOff()
 	}
@@ -37,12 +37,12 @@ func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 	bed := newTestbed(t)
 	n1 := bed.startCluster(3)
 	n1.Must(createTicker("web")...)
-	n1.MustType("blixard cluster backup -y blixard.backup", "1 VM on 3 nodes")
+	n1.MustType("blixard cluster save-state -y blixard.backup", "1 VM on 3 nodes")
 	bed.On("n2").PowerOff()
 	bed.On("n3").PowerOff()
 	n1.AwaitNoQuorum("no quorum")
-	n1.Fails(failure.ExitNoQuorum, nil, "--timeout", "3s", "cluster", "backup", "none.backup")
-	n1.MustType("blixard cluster backup --stale last.backup", "1 VM on 3 nodes")
+	n1.Fails(failure.ExitNoQuorum, nil, "--timeout", "3s", "cluster", "save-state", "none.backup")
+	n1.MustType("blixard cluster save-state --stale last.backup", "1 VM on 3 nodes")
 	for _, file := range []string{"blixard.backup", "last.backup"} {
 		f := orPanic(os.Open(filepath.Join(n1.home, file)))
 		orPanic(backupfile.VerifyCluster(f))

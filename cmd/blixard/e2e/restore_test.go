@@ -82,7 +82,7 @@ func (c *Cluster) joinPlainHost() *Node {
 func (c *Cluster) backUpState() (file string) {
 	c.t.Helper()
 	file = filepath.Join(c.dir, "backup")
-	c.Must("cluster", "backup", "-y", file)
+	c.Must("cluster", "save-state", "-y", file)
 	return file
 }
 
@@ -139,9 +139,9 @@ func TestBackupAndRestoreRefuseMistakes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	file := c.backUpState()
-	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "backup", file)
-	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "backup", c.dir)
-	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "backup", filepath.Join(c.dir, "no", "where"))
+	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "save-state", file)
+	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "save-state", c.dir)
+	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "save-state", filepath.Join(c.dir, "no", "where"))
 
 	whole := orPanic(os.ReadFile(file))
 	cut := filepath.Join(c.dir, "cut")

@@ -48,7 +48,7 @@ func TestRestoreWarnsWithoutTheKeyOfTheSecrets(t *testing.T) {
 	if out := n1.Must("events"); strings.Contains(out, "ServerAbsent") {
 		t.Errorf("a healthy join: %s", out)
 	}
-	n1.Must("cluster", "backup", "last.backup")
+	n1.Must("cluster", "save-state", "last.backup")
 	bed.On("n2").PowerOff()
 	if r := n1.Run("cluster", "restore", "-y", "last.backup"); r.code != 0 || strings.Contains(r.err, "secrets.key") {
 		t.Errorf("with the key: %s", r)

@@ -118,7 +118,7 @@ func TestSecretReachesOnlyItsGuest(t *testing.T) {
 	expect(second)
 
 	c.enableBackups()
-	c.Must("cluster", "backup", filepath.Join(c.dir, "cluster.backup"))
+	c.Must("cluster", "save-state", filepath.Join(c.dir, "cluster.backup"))
 	putFile(t, filepath.Join(c.dir, "output"), c.Must("events")+c.Must("logs", "db")+c.Must("exec", "db", "cat", "/proc/cmdline")+c.Must("inspect", "db"))
 	if found := append(c.findCopies(first), c.findCopies(second)...); len(found) > 0 {
 		t.Errorf("the value is in %v", found)
@@ -154,7 +154,7 @@ func TestSecretSurvivesFailoverAndRestore(t *testing.T) {
 
 	backup := filepath.Join(c.dir, "backup")
 	keyring := filepath.Join(c.Node(1).DataDir, hostkey.KeyringFile)
-	c.Must("cluster", "backup", backup)
+	c.Must("cluster", "save-state", backup)
 	saved := orPanic(os.ReadFile(keyring))
 	c.Node(1).Lose()
 	c.Node(2).Lose()

@@ -57,7 +57,7 @@ func TestUpgradeToNextClusterVersionKeepsVMsRunning(t *testing.T) {
 	n1 := bed.startCluster(3)
 	n1.Must("cluster", "settings", "set", "--lease", "2m") // a busy machine restarts a daemon slowly
 	n1.createOn("n2", createCounter("db")...)
-	n1.Must("cluster", "backup", "before.backup")
+	n1.Must("cluster", "save-state", "before.backup")
 	if strings.Contains(n1.Must("node", "list", "-o", "wide"), nextVersion) {
 		t.Error("a node has the next version already")
 	}
@@ -105,7 +105,7 @@ func TestOldVersionRestoresEarlierBackup(t *testing.T) {
 	n1.awaitTick("guest", 1)
 	note := "uid=" + n1.uidOf("guest") + " attempt=1"
 
-	n1.Must("cluster", "backup", "before.backup")
+	n1.Must("cluster", "save-state", "before.backup")
 	bed.upgrade("n1", "n2", "n3")
 	n1.AwaitOutput("ClusterVersionRaised", "events")
 	n1.Must(createTicker("later")...)

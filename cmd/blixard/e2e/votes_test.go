@@ -133,7 +133,7 @@ func TestHostPromotedAfterBackupRejoinsAsHost(t *testing.T) {
 	bed := newTestbed(t)
 	n1 := bed.startCluster(2, "--role", "host")
 	n2 := bed.On("n2")
-	n1.Must("cluster", "backup", "state.backup")
+	n1.Must("cluster", "save-state", "state.backup")
 	n1.Must("node", "promote", "n2")
 	n1.Fails(failure.ExitConflict, []string{"still running", "n2 responds"}, "cluster", "restore", "-y", "state.backup")
 	n2.PowerOff()

@@ -147,7 +147,7 @@ func restoreCluster(s *strike) {
 	file := filepath.Join(s.t.TempDir(), "backup")
 	s.describe("on %s", s.victim().Name)
 	began := s.now()
-	if !s.insistAt(s.machines, "cluster", "backup", "-y", file) {
+	if !s.insistAt(s.machines, "cluster", "save-state", "-y", file) {
 		return
 	}
 	s.addOperation(began, torture.Operation{Verb: torture.Backup, Outcome: torture.Done})

@@ -35,7 +35,7 @@ var printed = map[string]proto.Message{
 	"backup sheet":           &blixardv1.RecoverySheet{},
 	"backup status":          &blixardv1.BackupStatus{},
 	"cluster accept-disks":   &blixardv1.Restore{},
-	"cluster backup":         &blixardv1.ClusterBackup{},
+	"cluster save-state":     &blixardv1.ClusterBackup{},
 	"cluster ca":             &blixardv1.Authority{},
 	"cluster ca fingerprint": &blixardv1.Authority{},
 	"cluster ca replace":     &blixardv1.Authority{},

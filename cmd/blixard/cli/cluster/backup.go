@@ -13,12 +13,12 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-type backupCmd struct {
+type saveStateCmd struct {
 	File  string `arg:"" help:"File to write, or - for standard output."`
 	Stale bool   `help:"Accept data that may be out of date. Works without a quorum."`
 }
 
-func (c *backupCmd) Run(cli *cmdclient.Client) error {
+func (c *saveStateCmd) Run(cli *cmdclient.Client) error {
 	if c.File == "-" {
 		return DownloadBackup(cli, c.Stale, cli.Out)
 	}
@@ -40,7 +40,7 @@ func (c *backupCmd) Run(cli *cmdclient.Client) error {
 }
 
 // writeFile downloads the backup, and gives the file its name only after reading all of it again.
-func (c *backupCmd) writeFile(cli *cmdclient.Client) (*blixardv1.ClusterBackup, error) {
+func (c *saveStateCmd) writeFile(cli *cmdclient.Client) (*blixardv1.ClusterBackup, error) {
 	f, err := backupfile.Create(c.File)
 	if err != nil {
 		return nil, err
@@ -72,7 +72,7 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 			Code: failure.ExitUsage,
 			What: path + " is a directory",
 			Why:  "a backup is a single file",
-			Next: "blixard cluster backup " + filepath.Join(path, "cluster.backup"),
+			Next: "blixard cluster save-state " + filepath.Join(path, "cluster.backup"),
 		}
 	case t.Yes:
 		return nil

@@ -110,7 +110,7 @@ func stepsAfterNewKeys(cli *cmdclient.Client, authority *blixardv1.Authority, fo
 			"blixard backup enable NEW-TARGET")
 	} else {
 		writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+
-			cmp.Or(formerServer, "anyone who has them")+":", "blixard cluster backup FILE")
+			cmp.Or(formerServer, "anyone who has them")+":", "blixard cluster save-state FILE")
 	}
 	if backups.HasWebhook {
 		writeStep(&steps, "Replace the URL of the webhook, if it contains a token:", "blixard alert webhook NEW-URL")

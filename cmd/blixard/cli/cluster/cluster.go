@@ -19,7 +19,7 @@ type Cmd struct {
 	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
 
-	Backup backupCmd `cmd:"" help:"Back up the cluster state (no disks) to a file."`
+	SaveState saveStateCmd `cmd:"" help:"Save the specs, users and settings to a file, without disks or images."`
 
 	ReviewAccess reviewAccessCmd `cmd:"" help:"Let the users, tokens and nodes of a restored backup work again."`
 	ConfirmOff   confirmOffCmd   `cmd:"" help:"Confirm after a restore that each old machine has rejoined or stays off."`

@@ -30,7 +30,7 @@ import (
 
 // RestoreCmd is 'blixard cluster restore'.
 type RestoreCmd struct {
-	File     string `arg:"" optional:"" help:"Recovery sheet, or file of 'blixard cluster backup' (default: continue the last restore)." predictor:"file"`
+	File     string `arg:"" optional:"" help:"Recovery sheet, or file of 'blixard cluster save-state' (default: continue the last restore)." predictor:"file"`
 	OwnState bool   `help:"Restore from the state of this server, which has lost its quorum."`
 
 	At         string `placeholder:"TIME" help:"With a sheet, use the last backups up to this time, such as yesterday."`
@@ -164,14 +164,14 @@ func (c *RestoreCmd) restoreFile(cli *cmdclient.Client, present *blixardv1.Clust
 			Code: failure.ExitUsage,
 			What: "cannot read the backup",
 			Why:  err.Error(),
-			Next: "use the recovery sheet, or a file written by 'blixard cluster backup'",
+			Next: "use the recovery sheet, or a file written by 'blixard cluster save-state'",
 		}
 	}
 	defer f.Close()
 
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
-		next := "use the recovery sheet, or a complete file written by 'blixard cluster backup'"
+		next := "use the recovery sheet, or a complete file written by 'blixard cluster save-state'"
 		switch {
 		case errors.Is(err, backupfile.ErrOlder):
 			next = text.OldBackupAdvice

@@ -1,4 +1,4 @@
-// Package backupfile writes and verifies the file of 'blixard cluster backup'.
+// Package backupfile writes and verifies the file of 'blixard cluster save-state'.
 //
 // A backup ends with a checksum. A command writes it to a File, verifies it by reading all of it, and only
 // then gives it its name. So a backup that exists under its name is complete.

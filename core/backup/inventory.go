@@ -121,7 +121,7 @@ func recordedAsMissing(s State) (missing []*logv1.BackupSummary) {
 }
 
 // MissingAdvice is the next step after the loss of backups.
-const MissingAdvice = "put the files back into snapshots/ of the repository, and run 'blixard backup run'; " +
+const MissingAdvice = "put the files back into snapshots/ of the repository, and run 'blixard backup create'; " +
 	"or give the backups up with 'blixard backup accept-loss'"
 
 // DescribeMissing returns a clause about at least one missing backup.

@@ -88,14 +88,14 @@ func problemsOf(s State, subject Subject, clock Clock) (problems []Problem) {
 	delay := delayOf(s, subject, clock)
 	if failed := status.GetFailed(); failed != nil {
 		add(Failed, fmt.Sprintf("%s has failed on %s: %s", work, failed.Server, failed.Error),
-			cmp.Or(failed.Advice, "Blixard tries again; 'blixard backup run' does so at once"))
+			cmp.Or(failed.Advice, "Blixard tries again; 'blixard backup create' does so at once"))
 	} else if delay > min(maxGrace, subject.Schedule.Period()) {
 		add(Overdue, work+" has been due for "+describeSeconds(delay), overdueAdvice(s, subject))
 	}
 
 	if status.GetSaved().GetMissedChange() {
 		add(MissedChange, work+" has found a change that was not tracked; the newest backup has it, but earlier ones may lack it",
-			"check the host's disk, and that no other program writes the files of volumes; then run 'blixard backup run'")
+			"check the host's disk, and that no other program writes the files of volumes; then run 'blixard backup create'")
 	}
 	if other := BlockingWriter(s); other != nil && subject.Kind == KindPruning {
 		writer := "the cluster " + other.ClusterId

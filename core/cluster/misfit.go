@@ -84,7 +84,7 @@ func (s *State) misfitAddresses() (list []Misfit) {
 		list = append(list, Misfit{
 			Subject: "address/" + floating.Address,
 			Message: message,
-			Advice:  "add another one with 'blixard address add ADDRESS', and run 'blixard address delete " + floating.Address + "'",
+			Advice:  "add another one with 'blixard address create ADDRESS', and run 'blixard address delete " + floating.Address + "'",
 		})
 	}
 	return list

@@ -47,7 +47,7 @@ var (
 	UserHasRole      = define("UserHasRole", "%[1]s has the role %[2]s", "")
 	UserKeepsRole    = define("UserKeepsRole",
 		"%[1]s can't be removed, because it would then have the role that its node gives to local users",
-		"to take all of its rights, run 'blixard user set-role %[1]s none'")
+		"to take all of its rights, run 'blixard user update %[1]s --role none'")
 	UserNotFound = define("UserNotFound",
 		"no user is named %[1]s",
 		"'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")

@@ -18,7 +18,7 @@ var (
 		"'blixard backup list' shows them")
 	NewestStateStays = define("NewestStateStays",
 		"the newest backup of the cluster can't be deleted, because a recovery begins with it",
-		"make a newer one first: 'blixard backup run'")
+		"make a newer one first: 'blixard backup create'")
 	NoBackupNamed = define("NoBackupNamed",
 		"no backup of this cluster has the id %[1]q, or a project, a VM or a volume with that name",
 		"'blixard backup list' shows the backups")

@@ -31,7 +31,7 @@ var (
 		"'blixard backup status' shows what is not covered")
 	NoBackupMissing = define("NoBackupMissing",
 		"no backup is recorded as missing",
-		"'blixard backup run' compares the repository with the backups that it should have")
+		"'blixard backup create' compares the repository with the backups that it should have")
 	ScheduleInvalid = define("ScheduleInvalid", "%[1]q is not a schedule", "use "+scheduleForms)
 	SettingTooLong  = define("SettingTooLong", "the value has %[1]s bytes", "use at most %[2]s")
 )

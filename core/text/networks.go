@@ -37,7 +37,7 @@ var (
 	NoneIsAlone        = define("NoneIsAlone", "a VM with the network none can't have ports, addresses or other interfaces", "remove them, or use a network")
 	PortAddressUnknown = define("PortAddressUnknown",
 		"no host has the address %[1]s, and it is not a floating address",
-		"use an address that 'blixard node get' shows, or add it with 'blixard address add %[1]s'")
+		"use an address that 'blixard node get' shows, or add it with 'blixard address create %[1]s'")
 	PortAddressInvalid = define("PortAddressInvalid", "%[1]q is not an IP address in its shortest form", "write it like 127.0.0.1 or fd00::1")
 	TooManyPorts       = define("TooManyPorts",
 		"the VM would publish %[1]s ports, and the cluster %[2]s; only admins may exceed %[3]s and %[4]s",

@@ -56,7 +56,7 @@ var (
 	ImageInUse       = define("ImageInUse", "the image %[1]s is used by %[2]s", "delete these VMs first")
 	ImageNeeded      = define("ImageNeeded",
 		"the image %[1]s is the kernel or the initrd of VMs with container images",
-		"choose another kernel first: 'blixard kernel set'")
+		"choose another kernel first: 'blixard kernel use'")
 	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list' shows the existing ones")
 	Initialised   = define("Initialised", "the cluster is initialised already", "")
 	KernelChanged = define("KernelChanged", "an update can't change the kernel, initrd or modules of a VM with a container image",
@@ -65,7 +65,7 @@ var (
 	LastServer   = define("LastServer", "%[1]s is the last server", "add a machine with 'blixard node invite --role server' first")
 	LeaseTooLong = define("LeaseTooLong",
 		"a lease of %[1]s is longer than the cluster's limit of %[2]s",
-		"use a shorter lease, or raise the limit: 'blixard cluster settings set --max-vm-lease %[1]s'")
+		"use a shorter lease, or raise the limit: 'blixard cluster settings update --max-vm-lease %[1]s'")
 	LeaseTooShort = define("LeaseTooShort",
 		"a lease of %[1]s ms is too short, because leases are renewed every %[2]s ms",
 		"use at least %[3]s ms, or remove it")

@@ -202,7 +202,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps disks that no VM uses"
-          description: "'blixard disk list --orphaned' lists them. 'blixard disk restore' turns one into a volume, and 'blixard disk delete' deletes it."
+          description: "'blixard disk list --orphaned' lists them. 'blixard disk restore' turns one into a volume, and 'blixard disk purge' deletes it."
       - alert: BlixardCopiesMissing
         expr: max by (volume) (blixard_volume_missing_copies) > 0
         for: 30m # a copy is replaced after 10 minutes of absence

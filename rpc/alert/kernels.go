@@ -25,7 +25,7 @@ func ofKernels(view *cluster.State, now time.Time) (alerts []*blixardv1.Alert) {
 				Subject: "vm/" + vm.Name,
 				Message: "the VM " + vm.Name + " is not patched: " + kernel.Failure,
 				Advice: fmt.Sprintf("see 'blixard logs %s'; 'blixard vm restart %[1]s' tries again, "+
-					"and 'blixard kernel set VERSION' chooses another kernel", vm.Name),
+					"and 'blixard kernel use VERSION' chooses another kernel", vm.Name),
 			})
 		}
 

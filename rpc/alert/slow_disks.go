@@ -30,7 +30,7 @@ func OfSlowDisks(view *cluster.State, status core.Status) (alerts []*blixardv1.A
 			Type:    diskSlow,
 			Subject: "node/" + node.Name,
 			Message: fmt.Sprintf("the disk of %s takes %d ms for a write, so the loss of the leader could suspend VMs", node.Name, disk.WriteMs),
-			Advice: fmt.Sprintf("use a faster disk, or accept slower failovers with 'blixard cluster settings set --lease %ds'",
+			Advice: fmt.Sprintf("use a faster disk, or accept slower failovers with 'blixard cluster settings update --lease %ds'",
 				record.AdvisedLeaseMs(slowestMs)/1000),
 		})
 	}

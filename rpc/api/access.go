@@ -101,7 +101,7 @@ func (s accessService) checkInvitedRole(ctx context.Context, op *logv1.CreateTok
 
 	if u := view.User(op.Name); u != nil && u.Role != op.Role {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "role", "the user "+u.Name+" exists, and has another role",
-			"run 'blixard user set-role' to change the role, or leave out --role to replace only the key")
+			"run 'blixard user update' to change the role, or leave out --role to replace only the key")
 	}
 	return nil
 }

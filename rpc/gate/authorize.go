@@ -187,7 +187,7 @@ func adviseLocalUser(refusal *logv1.Error, caller Caller, right access.Right) *l
 	return &logv1.Error{
 		Code:    refusal.Code,
 		Message: refusal.Message,
-		Advice:  fmt.Sprintf("%s 'blixard user set-role %s %s'", who, caller.Name, record.DescribeRole(role)),
+		Advice:  fmt.Sprintf("%s 'blixard user update %s --role %s'", who, caller.Name, record.DescribeRole(role)),
 	}
 }
 

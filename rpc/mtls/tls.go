@@ -53,7 +53,7 @@ func LoadTLS(cert, key, ca string) (*TLS, error) {
 	}
 	t := &TLS{roots: x509.NewCertPool()}
 	if !t.roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("tls: %s has no PEM certificate: use the output of 'blixard cluster ca show'", ca)
+		return nil, fmt.Errorf("tls: %s has no PEM certificate: use the output of 'blixard cluster ca get'", ca)
 	}
 
 	pair, err := tls.LoadX509KeyPair(cert, key)

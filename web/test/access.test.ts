@@ -137,11 +137,11 @@ test("an editor is offered no change of a guarded VM", async ({ web, cluster }) 
   await expect(web.button("Grow data")).toBeVisible();
 
   // Only a setting changes, and so no watch reports the VM again.
-  await cluster.run("cluster settings set --unprivileged-port-start 9000");
+  await cluster.run("cluster settings update --unprivileged-port-start 9000");
   await expect(web.button("Grow data")).toBeHidden();
   await web.go("vms/site");
   await expect(web.actions).toHaveText(["Stop"]);
 
-  await cluster.run("cluster settings set --unprivileged-port-start 1024");
+  await cluster.run("cluster settings update --unprivileged-port-start 1024");
   await expect(web.button("Delete site")).toBeVisible();
 });

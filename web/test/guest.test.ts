@@ -4,7 +4,7 @@ import { expect, test } from "./harness";
 
 test("a new VM survives the loss of its host, and a drain", async ({ page, web, cluster }) => {
   await cluster.importDebian();
-  await cluster.run("cluster settings set --default-copies 2");
+  await cluster.run("cluster settings update --default-copies 2");
 
   await test.step("create a VM", async () => {
     await page.getByRole("link", { name: "New VM" }).click();
@@ -205,7 +205,7 @@ test("a forecast and a drain warn of new disks, and an offline move need not", a
 });
 
 test("a move to a host that does not respond is cancelled", async ({ page, web, cluster }) => {
-  await cluster.run("cluster settings set --lease 5m --renew 1m"); // the killed host remains a target
+  await cluster.run("cluster settings update --lease 5m --renew 1m"); // the killed host remains a target
   await cluster.importDebian();
   await cluster.run("run -dit --restart always --name box -m 64m debian:12");
   const host = await cluster.hostOf("box");

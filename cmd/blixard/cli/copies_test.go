@@ -340,7 +340,7 @@ func TestRepairVolumeNeedsConsentAndNamesTheSavedVersion(t *testing.T) {
 func TestSettingsOfCopies(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	c.want("cluster settings", "^default-copies +1 ", "^copy-absence +10m0s ", "^catch-up-rate +100Mi ")
-	c.want("cluster settings set --default-copies 2 --copy-absence 1m --catch-up-rate 20MiB", "^default-copies +2 ", "^copy-absence +1m0s ", "^catch-up-rate +20Mi ")
-	c.want("cluster settings set --verify-interval 24h", "^verify-interval +24h")
+	c.want("cluster settings update --default-copies 2 --copy-absence 1m --catch-up-rate 20MiB", "^default-copies +2 ", "^copy-absence +1m0s ", "^catch-up-rate +20Mi ")
+	c.want("cluster settings update --verify-interval 24h", "^verify-interval +24h")
 	c.want(c.createVM(""), "starts on n2 with all its data$")
 }

@@ -133,16 +133,16 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 
 // userData lists the things of one kind that users have created.
 type userData struct {
-	plural string // for messages
-	noun   string // in commands
-	names  []string
+	plural   string // for messages
+	deletion string // the command, such as "vm delete"
+	names    []string
 }
 
 // deleteCommand returns the arguments of blixard that delete the first of these things.
 func (u userData) deleteCommand() string {
 	const maxNames = 20
 	names := u.names[:min(len(u.names), maxNames)]
-	return u.noun + " delete " + strings.Join(names, " ")
+	return u.deletion + " " + strings.Join(names, " ")
 }
 
 // listUserData returns the kinds of data that the cluster of only this node has, without the empty ones.
@@ -176,11 +176,11 @@ func (d *daemon) listUserData(view *cluster.State) ([]userData, error) {
 	}
 
 	kinds := []userData{
-		{plural: "VMs", noun: "vm", names: vms},
-		{plural: "snapshots", noun: "snapshot", names: snapshots},
-		{plural: "volumes", noun: "volume", names: volumes},
-		{plural: "secrets", noun: "secret", names: secrets},
-		{plural: "orphaned disks", noun: "disk", names: disks},
+		{plural: "VMs", deletion: "vm delete", names: vms},
+		{plural: "snapshots", deletion: "snapshot delete", names: snapshots},
+		{plural: "volumes", deletion: "volume delete", names: volumes},
+		{plural: "secrets", deletion: "secret delete", names: secrets},
+		{plural: "orphaned disks", deletion: "disk purge", names: disks},
 	}
 	return slices.DeleteFunc(kinds, func(kind userData) bool { return len(kind.names) == 0 }), nil
 }

@@ -95,12 +95,12 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	names := strings.Fields(first.Must("node", "list", "-o", "name"))
 	machines[1].Must("auth", "can-i", "administer")
 	host.Fails(failure.ExitDenied, []string{"local/", "has the role none"}, "vm", "stop", "web")
-	host.Fails(failure.ExitDenied, nil, "user", "set-role", "local/"+names[3], "admin")
-	first.Must("user", "set-role", "local/"+names[3]+"/0", "operator")
+	host.Fails(failure.ExitDenied, nil, "user", "update", "local/"+names[3], "--role", "admin")
+	first.Must("user", "update", "local/"+names[3]+"/0", "--role", "operator")
 	host.Must("vm", "stop", "web")
-	machines[1].Must("user", "set-role", "local/"+names[1], "admin") // root of a server
+	machines[1].Must("user", "update", "local/"+names[1], "--role", "admin") // root of a server
 	first.AwaitOutput("local/"+names[1]+"/0", "events", "-o", "json")
-	first.Must("user", "set-role", "local/"+names[2], "none")
+	first.Must("user", "update", "local/"+names[2], "--role", "none")
 	machines[2].Eventually(time.Minute, "the role none gets no status", func() error {
 		if r := machines[2].Run("cluster", "status"); r.code != failure.ExitDenied || r.out != "" {
 			return errors.New(r.String())
@@ -156,7 +156,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 		for _, command := range step.commands {
 			user.Fails(failure.ExitDenied, nil, strings.Fields(command)...)
 		}
-		c.Must("user", "set-role", "ann", step.role)
+		c.Must("user", "update", "ann", "--role", step.role)
 		for _, command := range step.commands {
 			user.Must(strings.Fields(command)...)
 		}
@@ -177,7 +177,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 		t.Errorf("the VM was deleted by %q", deleter)
 	}
 
-	c.Fails(failure.ExitConflict, []string{"user set-role"}, "user", "invite", "ann", "--role", "viewer")
+	c.Fails(failure.ExitConflict, []string{"user update"}, "user", "invite", "ann", "--role", "viewer")
 	if out := user.Must("login", "--name", "work", c.Must("user", "invite", "ann", "-o", "name")); !strings.Contains(out, "role admin") {
 		t.Errorf("a new invitation has changed the role: %s", out)
 	}

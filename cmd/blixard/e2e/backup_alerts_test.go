@@ -33,7 +33,7 @@ func (c *Cluster) enableBackups() (directory, sheet string) {
 // backUp makes backups of projects, VMs or volumes, and waits for them. Without names, it makes all.
 func (c *Cluster) backUp(names ...string) {
 	c.t.Helper()
-	c.Must(append([]string{"backup", "run"}, names...)...)
+	c.Must(append([]string{"backup", "create"}, names...)...)
 }
 
 // webhook records the texts that a cluster sends.
@@ -101,7 +101,7 @@ func TestFailedBackupIsLoud(t *testing.T) {
 
 	// The disk with the directory is no longer mounted.
 	orPanic(0, os.Rename(directory, directory+".away"))
-	c.Fails(failure.ExitError, []string{"can't back up db"}, "backup", "run", "db")
+	c.Fails(failure.ExitError, []string{"can't back up db"}, "backup", "create", "db")
 	c.Prints([]string{"Alert: the backup of the VM db has failed"}, "cluster", "status")
 	hook.await(c, "BackupFailed: the backup of the VM db has failed")
 	metrics := orPanic(c.Node(2).HTTP().Get("https://blixard/metrics"))
@@ -173,5 +173,5 @@ func TestBackupOfSeveralNamesPrintsOneTable(t *testing.T) {
 		c.Must(createCounter(name)...)
 	}
 
-	c.expectOutput(`^KIND .*\nvm +a +saved .*\nvm +b +saved .*\ncluster +- +saved .*\n$`, "backup", "run", "a", "b")
+	c.expectOutput(`^KIND .*\nvm +a +saved .*\nvm +b +saved .*\ncluster +- +saved .*\n$`, "backup", "create", "a", "b")
 }

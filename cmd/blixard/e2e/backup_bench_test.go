@@ -82,7 +82,7 @@ func BenchmarkBackup(b *testing.B) {
 		before := hostfs.Usage(directory)
 		stall := longestStall(func() {
 			start := time.Now()
-			run("backup", "run", "db")
+			run("backup", "create", "db")
 			b.ReportMetric(time.Since(start).Seconds(), step.name+"-s")
 		})
 		storedMiB := float64(hostfs.Usage(directory)-before) / (1 << 20)

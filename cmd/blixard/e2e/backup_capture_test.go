@@ -139,7 +139,7 @@ func TestChainOfBackups(t *testing.T) {
 
 			c.write()
 			repair := gate.set("fail")
-			c.Fails(failure.ExitError, []string{"can't back up db"}, "backup", "run", "db")
+			c.Fails(failure.ExitError, []string{"can't back up db"}, "backup", "create", "db")
 			c.write()
 			repair()
 			c.addLink("a failure", 3)
@@ -212,7 +212,7 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 		{"migration", func() { c.Must("vm", "migrate", "db") }, func() {}},
 	} {
 		release := gate.set("hold")
-		run := c.Command(t.Context(), "backup", "run", "--read-all", "db")
+		run := c.Command(t.Context(), "backup", "create", "--read-all", "db")
 		orPanic(0, run.Start())
 		gate.awaitHeld(c)
 		if openScratchFiles(host) == 0 {
@@ -278,7 +278,7 @@ func TestBackupUnderCloudHypervisor(t *testing.T) {
 
 	// The daemon is killed in the pause, and the next one resumes the guest.
 	host := c.Node(1)
-	c.Must("--no-wait", "backup", "run", "web")
+	c.Must("--no-wait", "backup", "create", "web")
 	awaitLocalCopy(t, host)
 	host.Kill()
 	host.Start().Await()

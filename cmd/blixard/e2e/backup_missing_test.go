@@ -26,7 +26,7 @@ func hideSnapshots(t *testing.T, repository, pattern string) (putBack func()) {
 	return func() { move(hidden, snapshots) }
 }
 
-// awaitPruning waits until each requested pruning has succeeded or failed. 'backup run' doesn't wait for it.
+// awaitPruning waits until each requested pruning has succeeded or failed. 'backup create' doesn't wait for it.
 func (c *Cluster) awaitPruning() {
 	c.t.Helper()
 	c.Eventually(3*time.Minute, "the pruning ends", func() error {
@@ -51,7 +51,7 @@ func TestVanishedBackupsAreReportedAndStayRecoverable(t *testing.T) {
 	t.Log("all snapshots vanish, and the second round has a backup to prune")
 	putBack := hideSnapshots(t, repository, "*")
 	for range 2 {
-		c.Fails(failure.ExitError, []string{"2 backups are missing", "backup accept-loss"}, "backup", "run")
+		c.Fails(failure.ExitError, []string{"2 backups are missing", "backup accept-loss"}, "backup", "create")
 		c.awaitPruning()
 	}
 	if status := c.Must("cluster", "status"); strings.Contains(status, "on schedule") {

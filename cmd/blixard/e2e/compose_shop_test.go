@@ -101,7 +101,7 @@ func startShopProject(t *testing.T) *shopProject {
 	storage := filepath.Join(t.TempDir(), "storage")
 	orPanic(0, os.WriteFile(storage+".conf", fmt.Appendf(nil, "[storage]\ndriver = 'vfs'\ngraphroot = %q\nrunroot = %q\n", storage, storage+".run"), 0o644))
 	s.env = append(s.env, "BLIXARD_BUILDER=buildah", "CONTAINERS_STORAGE_CONF="+storage+".conf")
-	s.Must("address", "add", floatingAddresses[0])
+	s.Must("address", "create", floatingAddresses[0])
 	return s
 }
 

@@ -45,7 +45,7 @@ func TestDamagedCopyTruncatedMirror(t *testing.T) {
 	g.awaitEqualCopies()
 
 	t.Log("during a catch-up, which has only other pages to send")
-	g.Must("cluster", "settings", "set", "--catch-up-rate", "1MiB")
+	g.Must("cluster", "settings", "update", "--catch-up-rate", "1MiB")
 	g.cutMirror()
 	g.put("friday", 12*mebibyte, 20*mebibyte)
 	g.powerOn(g.mirror)
@@ -53,7 +53,7 @@ func TestDamagedCopyTruncatedMirror(t *testing.T) {
 		return slices.ContainsFunc(copiesOf(s), (*blixardv1.VolumeCopy).GetPartial)
 	})
 	g.mirror.must(os.Truncate(g.fileOn(g.mirror), 0))
-	g.Must("cluster", "settings", "set", "--catch-up-rate", "100MiB")
+	g.Must("cluster", "settings", "update", "--catch-up-rate", "100MiB")
 	g.awaitEqualCopies()
 
 	before := g.status()

@@ -85,7 +85,7 @@ func TestSlowCopyWithoutProgressIsReplaced(t *testing.T) {
 	})
 	g.AwaitOutput("CopyStalled", "events")
 
-	g.Must("cluster", "settings", "set", "--copy-absence", "10s")
+	g.Must("cluster", "settings", "update", "--copy-absence", "10s")
 	g.awaitStatus("a copy on the third host", func(s *blixardv1.VMStatus) bool { return slices.Contains(s.CopyNodes, g.third.Name) })
 	g.awaitEqualCopies()
 	g.checkFileHas(g.third, coldOffset, "monday")

@@ -109,7 +109,7 @@ var calmRows = []row{
 			})
 		}
 	}, true},
-	{"disk restore, disk delete", "==========", (*matrix).adoptOrphan, false},
+	{"disk restore, disk purge", "==========", (*matrix).adoptOrphan, false},
 	{"files missing", "==========", (*matrix).hideFiles, false},
 	{"vm delete", "--===--=-=", (*matrix).deleteAll, false},
 }
@@ -132,14 +132,14 @@ var disasters = []row{
 var harmless = map[string]string{
 	"serve": "runs a node: see daemons killed", "dev-cluster": "runs nodes", "events": "reads", "modules": "writes modules", "sim": "simulates", "version": "reads", "completion": "prints code", "schema": "prints a schema",
 	"cluster init": "has no VMs yet", "cluster join": "has no VMs yet", "cluster status": "reads",
-	"login": "is about access", "logout": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "auth can-i": "is about access", "auth verify": "is about access", "node invite": "is about access", "cluster ca show": "is about access", "cluster ca replace": "is about access",
-	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
-	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
+	"login": "is about access", "logout": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "auth can-i": "is about access", "auth verify": "is about access", "node invite": "is about access", "cluster ca get": "is about access", "cluster ca replace": "is about access",
+	"user invite": "is about access", "user list": "is about access", "user update": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
+	"cluster pins get": "reads", "cluster pins update": "is for builds", "cluster settings get": "reads", "cluster settings update": "changes leases",
 	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
 	"backup files":  "reads",
 	"backup verify": "writes only volumes of its own: see TestBackupRestoreAndVerifyOfAComposeProject",
 	"cluster check": "writes only volumes of its own: see TestClusterCheckPublishesNoSecrets",
-	"backup enable": "reads: see backup restore", "backup run": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",
+	"backup enable": "reads: see backup restore", "backup create": "as backup enable", "backup disable": "has no disks", "backup status": "reads", "backup list": "reads", "backup sheet": "reads",
 	"ingress status": "reads", "ingress ca": "reads", "ingress enable": "is a deploy", "ingress disable": "is project delete",
 	"alert list": "reads", "alert webhook": "has no disks", "backup accept-loss": "is about the repository",
 	"backup resume-pruning": "is about the repository",
@@ -151,11 +151,11 @@ var harmless = map[string]string{
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"node accept-address": "is about networks",
 	"doctor":              "reads", "debug profile": "reads", "node restart": "restarts the daemon: see daemons killed", "node stop-vms": "stops VMs: see vm stop",
-	"kernel list": "reads", "kernel set": "changes no VM", "kernel outdated": "reads", "kernel upgrade": "is vm restart",
+	"kernel list": "reads", "kernel use": "changes no VM", "kernel outdated": "reads", "kernel upgrade": "is vm restart",
 	"node stop":      "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"address update": "has no disks",
-	"network allow":  "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",
+	"network allow":  "has no disks", "address create": "has no disks", "address list": "reads", "address delete": "has no disks",
 	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster review-access": "is about access", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node stats": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
 	"volume export": "reads", "volume import": "is what a guest does: see TestVolumeImportAndExport",
 	"volume check":  "is what a guest does, or disk restore: see TestDamagedFileSystemIsFoundAndRepaired",
@@ -727,7 +727,7 @@ func (m *matrix) restoreFromBackups() {
 		replaced := m.writtenFiles(vm)
 		m.Must("backup", "restore", "vm/"+vm)
 		for _, file := range replaced {
-			m.mustEventually("-y", "disk", "delete", file)
+			m.mustEventually("-y", "disk", "purge", file)
 		}
 		if slices.Contains(m.copied, vm) {
 			m.awaitCopies(vm, 2)
@@ -839,7 +839,7 @@ func (m *matrix) adoptOrphan() {
 		m.recordFault("the metric for orphaned disks is %v", bytes)
 	}
 	m.Must("disk", "restore", node+"/9-9", "found")
-	m.Must("-y", "disk", "delete", node+"/9-8")
+	m.Must("-y", "disk", "purge", node+"/9-8")
 	if out := m.Must("disk", "list", "--orphaned", "-o", "name"); strings.Contains(out, "9-") {
 		m.recordFault("left after both have gone: %s", out)
 	}

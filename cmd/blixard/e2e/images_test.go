@@ -63,9 +63,9 @@ func TestImageCommands(t *testing.T) {
 	c.Fails(failure.ExitNotFound, []string{"does not have the image"}, "image", "pull", r.Host+"/none")
 
 	version := strings.TrimSpace(c.Must("kernel", "list", "-o", "name"))
-	c.Prints([]string{version, "pinned"}, "kernel", "set", version)
-	c.Prints([]string{version, "newest"}, "kernel", "set", "newest")
-	c.Fails(failure.ExitNotFound, []string{"no kernel 1.0"}, "kernel", "set", "1.0")
+	c.Prints([]string{version, "pinned"}, "kernel", "use", version)
+	c.Prints([]string{version, "newest"}, "kernel", "use", "newest")
+	c.Fails(failure.ExitNotFound, []string{"no kernel 1.0"}, "kernel", "use", "1.0")
 
 	before := c.Must("image", "list", "-o", "name")
 	c.Fails(failure.ExitUsage, []string{"'..'"}, "image", "pull", r.Add("app:1", testImage{links: map[string]string{"../x": "y"}}))

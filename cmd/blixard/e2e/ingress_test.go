@@ -38,7 +38,7 @@ func TestIngressServesTwoProjectsThroughUpdatesAndPowerCuts(t *testing.T) {
 	}
 
 	const shop = shopDomain + ", deploy: {replicas: 2}"
-	s.Must("address", "add", s.address)
+	s.Must("address", "create", s.address)
 	t.Log(s.Must(append([]string{"ingress", "enable", "--yes", "--email", "ops@example.org", "--image", "my-caddy"}, ca.flags...)...))
 	s.expectOutput("https://chat.example.org is ready", s.deployArgs("chat", chatDomain)...)
 	socket := s.openWebSocket("chat.example.org")

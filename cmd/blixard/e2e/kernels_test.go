@@ -163,7 +163,7 @@ func TestRestartBringsCurrentKernelOrReturns(t *testing.T) {
 		t.Error(r)
 	}
 	p.wantBuild("web", "2")
-	p.Must("kernel", "set", "6.2")
+	p.Must("kernel", "use", "6.2")
 	p.wantOutdated()
 	if alerts := p.Run("alert", "list").out; strings.Contains(alerts, "Kernel") {
 		t.Errorf("the alerts are:\n%s", alerts)
@@ -209,7 +209,7 @@ func TestProjectGetsCurrentKernel(t *testing.T) {
 
 	t.Log("a kernel that boots, and breaks the program, reaches only one replica")
 	p.upgradeServer("3")
-	wayBack := "'blixard kernel set 6.2' and 'blixard vm restart web-1'"
+	wayBack := "'blixard kernel use 6.2' and 'blixard vm restart web-1'"
 	p.Fails(failure.ExitError, []string{"upgrade of web-1", "unhealthy", wayBack}, "kernel", "upgrade", "web-1", "web-2")
 	p.wantBuild("web-2", "2")
 	p.Fails(failure.ExitPartial, []string{"web-2"}, "kernel", "upgrade", "web-2")
@@ -247,11 +247,11 @@ func TestUserReturnsFromAgentThatBreaksProgram(t *testing.T) {
 
 	t.Log("the commands in the error bring the previous agent back")
 	failed := p.Run("kernel", "upgrade", "job")
-	version := regexp.MustCompile(`'blixard kernel set (\S+)' and 'blixard vm restart job'`).FindStringSubmatch(failed.err)
+	version := regexp.MustCompile(`'blixard kernel use (\S+)' and 'blixard vm restart job'`).FindStringSubmatch(failed.err)
 	if version == nil || initrd() == before {
 		t.Fatal(failed)
 	}
-	p.Must("kernel", "set", version[1])
+	p.Must("kernel", "use", version[1])
 	p.Must("vm", "restart", "job")
 	p.wantOutdated()
 	if now := initrd(); now != before {

@@ -48,7 +48,7 @@ func TestNothingIsLeft(t *testing.T) {
 	}
 	t.Logf("%s=%d %s=%d", lifecyclesEnv, lives, leakSeedEnv, seed)
 	c := startCluster(t, 3, withNamespaces(t))
-	c.Must("cluster", "settings", "set", "--trash-requested", "10s", "--trash-inferred", "10s")
+	c.Must("cluster", "settings", "update", "--trash-requested", "10s", "--trash-inferred", "10s")
 	l := &leaks{Cluster: c, mark: fmt.Sprintf("leak-%d-%d", os.Getpid(), seed), qemu: canRunGuests(t)}
 	if l.qemu {
 		pushGuest(c)

@@ -54,7 +54,7 @@ func startLeaseCluster(t testing.TB, vms ...string) *leaseCluster {
 	}
 	c := &leaseCluster{database: startMachines(t, &logv1.Settings{}, images...), vms: vms}
 	c.requireFreezers()
-	c.Must("address", "add", floatingAddresses[0])
+	c.Must("address", "create", floatingAddresses[0])
 
 	c.writer = c.Node(2)
 	c.mirror = c.Node(3)

@@ -259,7 +259,7 @@ func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	}
 
 	for _, disk := range left {
-		for _, args := range [][]string{{"disk", "restore", disk, "again"}, {"-y", "disk", "delete", disk}} {
+		for _, args := range [][]string{{"disk", "restore", disk, "again"}, {"-y", "disk", "purge", disk}} {
 			if r := c.Run(args...); r.code == 0 || !strings.Contains(r.err, "another process uses the disk") {
 				t.Errorf("%q: %s", args, r)
 			}
@@ -269,7 +269,7 @@ func TestOrphanedDiskThatIsWrittenCannotBeDeletedOrAttached(t *testing.T) {
 	c.Must("--no-wait", "-y", "vm", "delete", "roamer")
 	for _, disk := range left {
 		c.Eventually(2*time.Minute, "the unused disk is deleted", func() error {
-			if r := c.Run("-y", "disk", "delete", disk); r.code != 0 {
+			if r := c.Run("-y", "disk", "purge", disk); r.code != 0 {
 				return errors.New(r.String())
 			}
 			return nil

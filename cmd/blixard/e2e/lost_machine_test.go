@@ -96,7 +96,7 @@ func TestLostMachineIsConfirmedOffAndRemoved(t *testing.T) {
 	n1 := bed.startCluster(3)
 	n1.createOn("n2", createTicker("web")...)
 	n1.createOn("n1", createTicker("db")...)
-	n1.MustType("blixard cluster settings set --lease 15s")
+	n1.MustType("blixard cluster settings update --lease 15s")
 	n1.MustType("blixard vm update db --on-lease-end kill")
 	if r := n1.Type("blixard node confirm-off n2"); r.code != failure.ExitConflict {
 		t.Error("a machine that responds was confirmed as off")

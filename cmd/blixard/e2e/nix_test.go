@@ -223,7 +223,7 @@ func TestPinsRejectMismatchedLock(t *testing.T) {
 		github("me", "nixpkgs"), github("hercules-ci", "flake-parts"), github("microvm-nix", "microvm.nix")))
 	shown := func(words ...string) {
 		t.Helper()
-		out := strings.Join(strings.Fields(c.Must("cluster", "pins", "show")), " ")
+		out := strings.Join(strings.Fields(c.Must("cluster", "pins", "get")), " ")
 		for _, w := range words {
 			if !strings.Contains(out, w) {
 				t.Errorf("%q is not in %s", w, out)
@@ -231,22 +231,22 @@ func TestPinsRejectMismatchedLock(t *testing.T) {
 		}
 	}
 	shown("nixpkgs github:NixOS/nixpkgs/nixos-unstable (the default)", "blixard-modules the modules of the building host", "Not locked")
-	c.Fails(failure.ExitUsage, []string{"it has nixpkgs from github:me/nixpkgs, and the cluster's pins have it from github:NixOS/nixpkgs/nixos-unstable"}, "cluster", "pins", "set", "--lock", lock)
-	c.Fails(failure.ExitUsage, []string{"is not a flake reference"}, "cluster", "pins", "set", "--microvm", "nonsense")
-	c.Fails(failure.ExitUsage, []string{"nothing to change"}, "cluster", "pins", "set")
-	c.Fails(failure.ExitNotFound, []string{"nowhere does not exist"}, "cluster", "pins", "set", "--lock", "nowhere")
+	c.Fails(failure.ExitUsage, []string{"it has nixpkgs from github:me/nixpkgs, and the cluster's pins have it from github:NixOS/nixpkgs/nixos-unstable"}, "cluster", "pins", "update", "--lock", lock)
+	c.Fails(failure.ExitUsage, []string{"is not a flake reference"}, "cluster", "pins", "update", "--microvm", "nonsense")
+	c.Fails(failure.ExitUsage, []string{"nothing to change"}, "cluster", "pins", "update")
+	c.Fails(failure.ExitNotFound, []string{"nowhere does not exist"}, "cluster", "pins", "update", "--lock", "nowhere")
 	shown("Not locked")
-	c.Must("cluster", "pins", "set", "--nixpkgs", "github:me/nixpkgs", "--lock", lock)
+	c.Must("cluster", "pins", "update", "--nixpkgs", "github:me/nixpkgs", "--lock", lock)
 	shown("nixpkgs github:me/nixpkgs flake-parts", "Locked by sha256:")
 	// A changed reference is checked against the stored lock.
-	c.Fails(failure.ExitUsage, []string{"it has microvm from github:microvm-nix/microvm.nix, and the cluster's pins have it from github:me/microvm"}, "cluster", "pins", "set", "--microvm", "github:me/microvm")
-	c.Must("cluster", "pins", "set", "--microvm", "github:me/microvm", "--lock", "")
+	c.Fails(failure.ExitUsage, []string{"it has microvm from github:microvm-nix/microvm.nix, and the cluster's pins have it from github:me/microvm"}, "cluster", "pins", "update", "--microvm", "github:me/microvm")
+	c.Must("cluster", "pins", "update", "--microvm", "github:me/microvm", "--lock", "")
 	shown("microvm github:me/microvm", "Not locked")
 	// A file replaces all pins, so omitted ones return to their defaults.
-	c.Must("cluster", "pins", "set", "-f", write("pins.yaml", "nixpkgs: github:me/nixpkgs\nlock: ./flake.lock\n"))
+	c.Must("cluster", "pins", "update", "-f", write("pins.yaml", "nixpkgs: github:me/nixpkgs\nlock: ./flake.lock\n"))
 	shown("nixpkgs github:me/nixpkgs", "microvm github:microvm-nix/microvm.nix (the default)", "Locked by sha256:")
-	c.Fails(failure.ExitUsage, []string{`pins.yaml:1: nixpgs: unknown field`, "did you mean nixpkgs?"}, "cluster", "pins", "set", "-f", write("pins.yaml", "nixpgs: a"))
-	if out := c.Must("cluster", "pins", "show", "-o", "yaml"); !strings.HasPrefix(out, "nixpkgs: github:me/nixpkgs\nlock:\n") {
+	c.Fails(failure.ExitUsage, []string{`pins.yaml:1: nixpgs: unknown field`, "did you mean nixpkgs?"}, "cluster", "pins", "update", "-f", write("pins.yaml", "nixpgs: a"))
+	if out := c.Must("cluster", "pins", "get", "-o", "yaml"); !strings.HasPrefix(out, "nixpkgs: github:me/nixpkgs\nlock:\n") {
 		t.Errorf("as YAML: %s", out)
 	}
 }

@@ -237,7 +237,7 @@ func TestFirewallMovesFloatingAddress(t *testing.T) {
 	t.Parallel()
 	o := startOverlay(t, tolerantLease(), threeHosts...)
 	address := floatingAddresses[0]
-	o.Must("address", "add", address)
+	o.Must("address", "create", address)
 	first := o.awaitHolder(address)
 	o.run(first, "web", "-p", "443:7")
 

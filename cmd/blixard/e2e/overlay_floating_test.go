@@ -32,7 +32,7 @@ func (o *overlay) awaitHolder(address string, except ...*Node) (holder *Node) {
 func TestOverlayFloatingAddressSurvivesItsHost(t *testing.T) {
 	t.Parallel()
 	o := startOverlay(t, &logv1.Settings{LeaseMs: 15_000, RenewMs: 1000}, threeHosts...)
-	o.Must(append([]string{"address", "add"}, floatingAddresses...)...)
+	o.Must(append([]string{"address", "create"}, floatingAddresses...)...)
 	lost := o.awaitHolder(floatingAddresses[0])
 	o.run(lost, "web", withPorts("80:7")...)
 	answers := func() {
@@ -58,12 +58,12 @@ func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
 		netnstest.Address(overlayClient): "already answers", netnstest.Address6(overlayClient): "already answers",
 		netnstest.Address(2): "node n2", "198.51.100.1": "no host",
 	} {
-		if r := o.Run("address", "add", address); r.code == 0 || !strings.Contains(r.err, why) {
+		if r := o.Run("address", "create", address); r.code == 0 || !strings.Contains(r.err, why) {
 			t.Errorf("add %s: %v", address, r)
 		}
 	}
 	address := floatingAddresses[0]
-	o.Must("address", "add", address)
+	o.Must("address", "create", address)
 	if list := o.Must("address", "list"); strings.Count(list, "\n") != 2 {
 		t.Errorf("refused addresses are listed:\n%s", list)
 	}
@@ -107,7 +107,7 @@ func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
 func BenchmarkOverlayFloatingDrain(b *testing.B) {
 	o := startOverlay(b, tolerantLease(), threeHosts...)
 	address := floatingAddresses[0]
-	o.Must("address", "add", address)
+	o.Must("address", "create", address)
 	k := &talker{}
 	go func() {
 		for last := time.Now(); b.Context().Err() == nil; time.Sleep(2 * time.Millisecond) {

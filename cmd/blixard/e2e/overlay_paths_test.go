@@ -104,7 +104,7 @@ func TestOverlayServiceSeesItsClients(t *testing.T) {
 	}
 
 	const floating = "192.0.2.50"
-	o.Must("address", "add", floating, "--service", "shop/typo")
+	o.Must("address", "create", floating, "--service", "shop/typo")
 	o.AwaitOutput("no VM has the service shop/typo", "address", "list")
 	o.Must("address", "update", floating, "--service", "shop/web")
 	seesClient("tcp", floating, "8081")
@@ -128,7 +128,7 @@ func TestOverlayMovesFailNoClientOfOwnHost(t *testing.T) {
 	o.run(o.Node(1), "web", "--set", "service=web", "-p", "8080:7")
 	o.Await("web", bootTimeout, "is in service", isInService)
 	const floating = "192.0.2.50"
-	o.Must("address", "add", floating, "--service", "web")
+	o.Must("address", "create", floating, "--service", "web")
 
 	for _, address := range []string{netnstest.Address(1) + ":8080", floating + ":8080"} {
 		o.awaitEcho(o.client, "tcp", address)

@@ -25,7 +25,7 @@ type blog struct{ *database }
 func TestWordPressSurvivesPowerCutOfItsPod(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	b := blog{startMachines(t, &logv1.Settings{}, "php", "nginx", "mariadb")}
-	b.Must("address", "add", floatingAddresses[0])
+	b.Must("address", "create", floatingAddresses[0])
 	deployed := runAndCapture(t, b.Command(t.Context(), "deploy", "--yes", "--timeout", "15m", "testdata/wordpress"), "")
 	t.Log(deployed)
 	if deployed.code != 0 {

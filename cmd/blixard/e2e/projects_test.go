@@ -139,8 +139,8 @@ func TestOrphanedDiskOfAProjectIsForAdmins(t *testing.T) {
 
 	editor := c.newLogin(t, "ed", "editor")
 	editor.Fails(failure.ExitDenied, nil, "disk", "restore", disk, "loot")
-	editor.Fails(failure.ExitDenied, nil, "disk", "delete", "-y", disk)
-	c.Must("disk", "delete", "-y", disk)
+	editor.Fails(failure.ExitDenied, nil, "disk", "purge", "-y", disk)
+	c.Must("disk", "purge", "-y", disk)
 }
 
 func TestEachAccessToAVMLeavesAnAuditEvent(t *testing.T) {
@@ -196,7 +196,7 @@ func TestRootOfAHostHasNoRole(t *testing.T) {
 	// The first advice names the role that the whole command needs.
 	dir := t.TempDir() + "/shop"
 	putFile(t, dir+"/data.blixard.yaml", "{kind: volume, name: data, size: 16MiB}")
-	advice := fmt.Sprintf("user set-role local/n2/%d admin", os.Getuid())
+	advice := fmt.Sprintf("user update local/n2/%d --role admin", os.Getuid())
 	c.Fails(failure.ExitDenied, []string{advice}, host.atSocket("deploy", dir)...)
 	c.Fails(failure.ExitDenied, []string{advice}, host.atSocket("backup", "restore", "shop")...)
 	c.Must(strings.Fields(advice)...)

@@ -24,7 +24,7 @@ func TestCommandsReportMissingQuorum(t *testing.T) {
 		"vm list", "vm get a", "vm explain a", "vm history a", "vm stop a", "logs a", "logs -f a",
 		"events", "events -f", "vm list -w", "node list", "node get n1", "node cordon n1", "node drain n1",
 		"snapshot list", "snapshot get a", "volume list", "network list", "image list",
-		"cluster pins", "cluster save-state -", "cluster settings set --lease 20s",
+		"cluster pins", "cluster save-state -", "cluster settings update --lease 20s",
 	} {
 		all.Go(func() {
 			r := c.Run(append(strings.Fields(command), "--server", c.Node(1).Address, "--timeout", "10s")...)

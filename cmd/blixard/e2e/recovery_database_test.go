@@ -195,7 +195,7 @@ func (s *site) cutPowerDuringUpload() (victims []*Node) {
 	}
 	s.onUpload.Store(&hold)
 
-	s.Must("backup", "run", "--no-wait")
+	s.Must("backup", "create", "--no-wait")
 	select {
 	case sender := <-begun:
 		s.say(s.Run("backup", "status").out)

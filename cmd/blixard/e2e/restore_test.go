@@ -347,7 +347,7 @@ func TestRestoreDialogueCorrectsAccessAndChoosesDisks(t *testing.T) {
 	c.startDiarist(server, "named")
 	c.startDiarist(server, "emptied")
 	c.newLogin(t, "ann", "admin")
-	c.Must("user", "set-role", "local/n1/7002", "admin")
+	c.Must("user", "update", "local/n1/7002", "--role", "admin")
 
 	host.Lose()
 	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
@@ -357,7 +357,7 @@ func TestRestoreDialogueCorrectsAccessAndChoosesDisks(t *testing.T) {
 	dialogue.expect("", `Type 'reviewed'`)
 	dialogue.expect("remove ann\n", `\[y/N\]`)
 	dialogue.expect("y\n", `(?s)ann is removed.*Type 'reviewed'`)
-	dialogue.expect("set-role local/n1/7002 viewer\n", `(?s)user +local/n1/7002 +viewer.*Type 'reviewed'`)
+	dialogue.expect("update local/n1/7002 viewer\n", `(?s)user +local/n1/7002 +viewer.*Type 'reviewed'`)
 	dialogue.expect("evict n2\n", `Remove n2 as lost\?`)
 	dialogue.expect("y\n", `Type 'reviewed'`)
 	c.expectOutput(`^n1\n$`, "node", "list", "-o", "name")

@@ -69,8 +69,8 @@ func TestOrphanedCopiesAreNamedByHost(t *testing.T) {
 		putFile(t, filepath.Join(dir, "disk"), name)
 		putFile(t, filepath.Join(dir, "volume.json"), `{"version":1,"uid":"9-9","name":"old","format":1}`)
 	}
-	c.Fails(failure.ExitUsage, []string{"HOST/ID"}, "-y", "disk", "delete", "9-9")
-	c.Must("-y", "disk", "delete", "n2/9-9")
+	c.Fails(failure.ExitUsage, []string{"HOST/ID"}, "-y", "disk", "purge", "9-9")
+	c.Must("-y", "disk", "purge", "n2/9-9")
 	if left := c.Must("disk", "list", "--orphaned", "-o", "name"); left != "n1/9-9\n" {
 		t.Errorf("orphaned: %q", left)
 	}

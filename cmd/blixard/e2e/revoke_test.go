@@ -55,7 +55,7 @@ func (c *Cluster) openStream(code int, why, command string) (awaitDenial func())
 func (c *Cluster) expectStreamsEnd(t *testing.T, code int, commands ...string) {
 	user := laptop(t)
 	user.Must(strings.Fields(c.Must("user", "invite", "ann", "--role", "editor"))[1:]...)
-	c.Must("user", "set-role", "local/n2", "editor")
+	c.Must("user", "update", "local/n2", "--role", "editor")
 	var streams []func()
 	for _, command := range commands {
 		streams = append(streams, user.openStream(code, "permission denied while the request was open: ann was removed", command),
@@ -63,12 +63,12 @@ func (c *Cluster) expectStreamsEnd(t *testing.T, code int, commands ...string) {
 	}
 	start := time.Now()
 	c.Must("user", "remove", "-y", "ann")
-	c.Must("user", "set-role", "local/n2", "none")
+	c.Must("user", "update", "local/n2", "--role", "none")
 	for _, awaitDenial := range streams {
 		awaitDenial()
 	}
 	t.Log("all streams have ended after", time.Since(start))
-	c.Must("user", "set-role", "local/n2", "viewer")
+	c.Must("user", "update", "local/n2", "--role", "viewer")
 	c.Must("--server", c.Node(2).Socket(), "vm", "list") // the host's connections are still usable
 }
 
@@ -92,7 +92,7 @@ func TestRevocationListsTheServerThatHasMissedIt(t *testing.T) {
 
 	c.Node(3).Kill()
 	warning := []string{"n3: ", "blixard auth verify"}
-	c.Fails(0, warning, "user", "set-role", "ann", "viewer")
+	c.Fails(0, warning, "user", "update", "ann", "--role", "viewer")
 	c.Fails(0, warning, "user", "remove", "-y", "ann")
 	c.Fails(0, warning, "token", "revoke", fmt.Sprint(token.Id))
 
@@ -113,7 +113,7 @@ func TestClosingPortsListsTheHostThatHasMissedIt(t *testing.T) {
 	c.Node(2).Kill()
 	warning := []string{"n2: ", "blixard auth verify"}
 	c.Fails(0, warning, "network", "allow", "default", "5433", "--remove")
-	c.Fails(0, warning, "cluster", "settings", "set", "--block-lan")
+	c.Fails(0, warning, "cluster", "settings", "update", "--block-lan")
 
 	c.Node(2).Start().Await()
 	c.AwaitOutput("All nodes", "auth", "verify")
@@ -143,7 +143,7 @@ func TestEvictionRevokesARespondingHost(t *testing.T) {
 	c := startCluster(t, 3, shortLease, oneServer)
 	c.Must(createTicker("web")...)
 	tokenOf := func(n *Node) *Cluster {
-		c.Must("user", "set-role", "local/"+n.Name, "admin")
+		c.Must("user", "update", "local/"+n.Name, "--role", "admin")
 		return laptop(t, "BLIXARD_TOKEN="+c.Must("--server", n.Socket(), "token", "create", "of-"+n.Name, "--role", "admin"))
 	}
 	host := c.HostOf("web")

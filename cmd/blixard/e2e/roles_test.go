@@ -29,8 +29,8 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	if one != other || !strings.Contains(one, "lease") {
 		t.Errorf("a server says\n%s, and a host\n%s", one, other)
 	}
-	c.Must("--server", c.Node(2).Address, "cluster", "settings", "set", "--lease", "16s")
-	c.Must("cluster", "settings", "set", "--lease", "15s")
+	c.Must("--server", c.Node(2).Address, "cluster", "settings", "update", "--lease", "16s")
+	c.Must("cluster", "settings", "update", "--lease", "15s")
 	status := c.AwaitOutput("SERVER   ADDRESS", c.Node(2).atSocket("cluster", "status")...)
 	if strings.Contains(status, "VCPUS") || strings.Contains(status, "Applied") {
 		t.Errorf("the status on a host is:\n%s", status)

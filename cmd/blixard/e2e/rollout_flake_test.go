@@ -36,7 +36,7 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	d := startMachines(t, &logv1.Settings{})
 	c := restartWithNix(t, d.overlay)
-	c.Must("address", "add", floatingAddresses[0])
+	c.Must("address", "create", floatingAddresses[0])
 
 	flake := c.recordsFlake(t, "")
 	c.mustPrint([]string{"db would not survive the loss of its host", "--copies 2"}, "deploy", flake, "--dry-run")

@@ -116,13 +116,13 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 		t.Errorf("a link has replaced the source: %v", r)
 	}
 
-	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "editor")
+	c.Must("user", "update", fmt.Sprint("local/n1/", nobody), "--role", "editor")
 	r := as(nobody, "run", "--rm", "-v", "./fresh:/site", image, "touch", "/site/file")
 	must(r)
 	if !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
 		t.Errorf("a user without the right reach-host: %v", r)
 	}
-	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "admin")
+	c.Must("user", "update", fmt.Sprint("local/n1/", nobody), "--role", "admin")
 
 	// Other admins can start the VM, but can't enter or change it. A backup does not carry the share.
 	must(as(nobody, "run", "-d", "--name", "live", "-v", "./kept:/kept", image, "sleep", "1000"))

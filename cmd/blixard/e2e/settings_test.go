@@ -21,16 +21,16 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	vm := c.createOnNode(c.indexOf(host), "keep")
 	pid := host.PIDOf(vm)
 
-	if out := c.Must("cluster", "settings", "show"); !strings.Contains(out, "1m0s") || !strings.Contains(out, "1m18.8s") {
+	if out := c.Must("cluster", "settings", "get"); !strings.Contains(out, "1m0s") || !strings.Contains(out, "1m18.8s") {
 		t.Errorf("show says:\n%s", out)
 	}
-	c.Fails(failure.ExitUsage, []string{"nothing to change"}, "cluster", "settings", "set")
-	c.Fails(failure.ExitUsage, []string{"too short for --renew", "blixard cluster settings set --lease"}, "cluster", "settings", "set", "--renew", "40s")
-	c.Fails(failure.ExitUsage, []string{"overcommit is 0.5, and must be 1 to 100"}, "cluster", "settings", "set", "--vcpu-overcommit", "0.5")
-	c.Fails(failure.ExitUsage, []string{"long lease (30s) must be longer than the lease (1m)"}, "cluster", "settings", "set", "--long-lease", "30s")
+	c.Fails(failure.ExitUsage, []string{"nothing to change"}, "cluster", "settings", "update")
+	c.Fails(failure.ExitUsage, []string{"too short for --renew", "blixard cluster settings update --lease"}, "cluster", "settings", "update", "--renew", "40s")
+	c.Fails(failure.ExitUsage, []string{"overcommit is 0.5, and must be 1 to 100"}, "cluster", "settings", "update", "--vcpu-overcommit", "0.5")
+	c.Fails(failure.ExitUsage, []string{"long lease (30s) must be longer than the lease (1m)"}, "cluster", "settings", "update", "--long-lease", "30s")
 
-	c.Fails(failure.ExitUsage, []string{"--lease 0 is out of range: want 1s to 1h"}, "cluster", "settings", "set", "--lease", "0s")
-	c.Fails(failure.ExitUsage, []string{"--vcpu-overcommit 0 is out of range"}, "cluster", "settings", "set", "--vcpu-overcommit", "0")
+	c.Fails(failure.ExitUsage, []string{"--lease 0 is out of range: want 1s to 1h"}, "cluster", "settings", "update", "--lease", "0s")
+	c.Fails(failure.ExitUsage, []string{"--vcpu-overcommit 0 is out of range"}, "cluster", "settings", "update", "--vcpu-overcommit", "0")
 	for _, alone := range []string{"settings", "pins"} {
 		one := c.Must("cluster", alone)
 		other := c.Must("cluster", alone, "show")
@@ -39,7 +39,7 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 		}
 	}
 
-	out := c.Must("cluster", "settings", "set", "--lease", "3s")
+	out := c.Must("cluster", "settings", "update", "--lease", "3s")
 	if !strings.Contains(out, "3s") || !strings.Contains(out, "4.8s") {
 		t.Errorf("set says:\n%s", out)
 	}
@@ -57,5 +57,5 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 
 	// A VM's own lease limits the renewal interval.
 	c.Must(createTicker("own", "--lease", "4s")...)
-	c.Fails(failure.ExitConflict, []string{"the leases of own are shorter"}, "cluster", "settings", "set", "--lease", "9s", "--renew", "2s")
+	c.Fails(failure.ExitConflict, []string{"the leases of own are shorter"}, "cluster", "settings", "update", "--lease", "9s", "--renew", "2s")
 }

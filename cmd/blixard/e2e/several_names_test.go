@@ -25,14 +25,14 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	}
 	tested := map[string]bool{
 		// These commands only read, or need other kinds of VMs.
-		"node stats": true, "vm build": true, "snapshot delete": true, "disk delete": true, "volume inspect": true,
+		"node stats": true, "vm build": true, "snapshot delete": true, "disk purge": true, "volume inspect": true,
 		"node label": true, "network allow": true, "node accept-address": true, "vm unshare": true, // take one name, and several values
-		"address add": true, "address update": true, "address delete": true, // need hosts with a LAN
+		"address create": true, "address update": true, "address delete": true, // need hosts with a LAN
 		"image rm": true, "image delete": true, // print the lines of Docker
 		"cluster accept-disks": true, // needs a restored cluster
 		"kernel upgrade":       true, // needs VMs with outdated kernels
 		"backup delete":        true, // see TestDeletedBackupsFreeTheirSpace
-		"backup run":           true, // see TestBackupOfSeveralNamesPrintsOneTable
+		"backup create":        true, // see TestBackupOfSeveralNamesPrintsOneTable
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},

@@ -123,7 +123,7 @@ func TestRestoredVMReturnsToItsShare(t *testing.T) {
 	c.Must("vm", "stop", "db") // a runner without a guest can't be paused for its backup
 
 	c.enableBackups()
-	if r := c.Run("backup", "run", "db"); r.code != failure.ExitPartial || !strings.Contains(r.String(), "lacks its data in "+c.state) {
+	if r := c.Run("backup", "create", "db"); r.code != failure.ExitPartial || !strings.Contains(r.String(), "lacks its data in "+c.state) {
 		t.Errorf("the backup ends with %s", r)
 	}
 	c.Must("vm", "delete", "-y", "db")

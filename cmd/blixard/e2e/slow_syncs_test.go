@@ -105,7 +105,7 @@ func (test slowDiskCase) run(t *testing.T, takesAdvice bool) {
 	c.Must("node", "cordon", leader.Name) // an idle server does not notice its disk
 	lease := c.awaitAdvisedLease(follower)
 	if takesAdvice {
-		c.Must("cluster", "settings", "set", "--lease", lease)
+		c.Must("cluster", "settings", "update", "--lease", lease)
 		if alerts := c.Must("alert", "list"); strings.Contains(alerts, "DiskSlow") && test.onAll {
 			t.Errorf("the advised lease does not end the alert:\n%s", alerts)
 		}

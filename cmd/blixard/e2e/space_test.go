@@ -36,7 +36,7 @@ func TestAdviceOfSystemDfFreesTheSpace(t *testing.T) {
 
 	c.Must("volume", "prune", "-a", "-y")
 	c.awaitSpace("Trash 1 0 2.")
-	c.Must("disk", "delete", "-y", strings.TrimSpace(c.Must("disk", "list", "--trash", "-o", "name")))
+	c.Must("disk", "purge", "-y", strings.TrimSpace(c.Must("disk", "list", "--trash", "-o", "name")))
 	c.awaitSpace("Trash 0 0 0 B")
 
 	t.Log("the other nodes are shown while one does not respond")

@@ -163,7 +163,7 @@ func TestTrashFollowsItsSettingAndPurgeAndIsForAdmins(t *testing.T) {
 	}
 	mustDelete("volume", "delete", "purged", "--purge")
 	mustDelete("volume", "delete", "kept")
-	c.Must("cluster", "settings", "set", "--trash-requested", "10s")
+	c.Must("cluster", "settings", "update", "--trash-requested", "10s")
 	c.Must("volume", "delete", "brief")
 
 	kept := c.awaitInTrash("kept")
@@ -179,7 +179,7 @@ func TestTrashFollowsItsSettingAndPurgeAndIsForAdmins(t *testing.T) {
 	editor.Must("volume", "create", "own", "--size", "64MiB")
 	editor.Fails(failure.ExitDenied, nil, "disk", "restore", kept, "loot")
 	editor.Fails(failure.ExitDenied, nil, "disk", "restore", "-y", kept, "own")
-	editor.Fails(failure.ExitDenied, nil, "disk", "delete", "-y", kept)
+	editor.Fails(failure.ExitDenied, nil, "disk", "purge", "-y", kept)
 }
 
 func TestDeployWaitsForADeletion(t *testing.T) {

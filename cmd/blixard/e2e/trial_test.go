@@ -96,9 +96,9 @@ func TestDrillLeavesProductionAlone(t *testing.T) {
 			{"vm", "start", "script"},
 			{"vm", "create", "later", "--process", "--", "/bin/true"},
 			{"network", "create", "open"},
-			{"address", "add", "192.0.2.50"},
+			{"address", "create", "192.0.2.50"},
 			{"alert", "webhook", "http://127.0.0.1:9/token"},
-			{"backup", "run"},
+			{"backup", "create"},
 			{"backup", "sheet", filepath.Join(t.TempDir(), "sheet")},
 			{"backup", "enable", repository, "--sheet", filepath.Join(t.TempDir(), "sheet")},
 			{"cluster", "restore", "-y", sheet},
@@ -196,7 +196,7 @@ func TestProductionSurvivesARestoreByMistake(t *testing.T) {
 	c.AwaitReady()
 
 	t.Log("the pruning waits for the admin")
-	c.Run("backup", "run")
+	c.Run("backup", "create")
 	c.AwaitOutput("BackupOtherWriter", "alert", "list")
 	c.Must("backup", "resume-pruning", "-y")
 	c.backUp()

@@ -55,7 +55,7 @@ func TestUpgradeToNextClusterVersionKeepsVMsRunning(t *testing.T) {
 	bed := newTestbed(t)
 	nextBuild()
 	n1 := bed.startCluster(3)
-	n1.Must("cluster", "settings", "set", "--lease", "2m") // a busy machine restarts a daemon slowly
+	n1.Must("cluster", "settings", "update", "--lease", "2m") // a busy machine restarts a daemon slowly
 	n1.createOn("n2", createCounter("db")...)
 	n1.Must("cluster", "save-state", "before.backup")
 	if strings.Contains(n1.Must("node", "list", "-o", "wide"), nextVersion) {

@@ -104,7 +104,7 @@ func startYear(t *testing.T) *year {
 			n.Env = append(n.Env, "BLIXARD_CACHE="+y.kernels, "BLIXARD_TEMPLATE_DIR="+y.templates)
 		}
 	})
-	y.Must("cluster", "settings", "set", "--image-retention", "10s", "--trash-requested", "10s", "--trash-inferred", "10s")
+	y.Must("cluster", "settings", "update", "--image-retention", "10s", "--trash-requested", "10s", "--trash-inferred", "10s")
 	y.hook = y.startWebhook()
 
 	y.repository, y.sheet = y.enableBackups()

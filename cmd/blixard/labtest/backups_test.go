@@ -33,13 +33,13 @@ func checkBackupAndRestore(m machine, vm string) {
 	exec := "blixard exec " + vm + " "
 	m.run(exec + fmt.Sprintf("dd if=/dev/urandom of=/data/file bs=1M count=%d", fileMiB))
 	m.run(exec + twoDiskWriter)
-	m.run("blixard backup run " + vm)
+	m.run("blixard backup create " + vm)
 
 	// The tracking of changes outlasts the daemon. The guest does not sync this write, so the backup has to.
 	m.run("systemctl restart blixard")
 	m.await("", exec+"dd if=/dev/urandom of=/data/file bs=4k seek=1000 count=1 conv=notrunc")
 	checksum := m.run(exec + "md5sum /data/file")
-	m.run("blixard backup run " + vm)
+	m.run("blixard backup create " + vm)
 
 	list := "blixard backup list -o json " + vm
 	if backups := m.run(list); matches("paused|power failure", backups) {

@@ -149,6 +149,6 @@ func (s *strike) recoverFromLoss() {
 			return list.asError()
 		}
 		s.describe("deleting the orphaned disks %v", orphans)
-		return s.blixard(briefly, append([]string{"disk", "delete", "-y"}, orphans...)...).asError()
+		return s.blixard(briefly, append([]string{"disk", "purge", "-y"}, orphans...)...).asError()
 	})
 }

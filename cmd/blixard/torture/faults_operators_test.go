@@ -137,7 +137,7 @@ func replaceMember(s *strike) {
 		defer cancel()
 		return m.Node.Node.Join(ctx, admin, blixardv1.NodeRole_NODE_ROLE_SERVER)
 	})
-	if hasJoined && s.insistAt(s.others(), "user", "set-role", "local/"+m.Name, "admin") {
+	if hasJoined && s.insistAt(s.others(), "user", "update", "local/"+m.Name, "--role", "admin") {
 		s.awaitHealth("after the join")
 	}
 }

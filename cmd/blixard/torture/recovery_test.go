@@ -129,7 +129,7 @@ func (r *tortureRun) removeSubjects() {
 	recovery := &r.record.Recovery
 	_ = r.retry("the clean-up", cleanUpTime, func() error {
 		if trash := strings.Fields(r.blixard(briefly, "disk", "list", "--trash", "-o", "name").out); len(trash) > 0 {
-			r.blixard(briefly, append([]string{"disk", "delete", "-y"}, trash...)...)
+			r.blixard(briefly, append([]string{"disk", "purge", "-y"}, trash...)...)
 		}
 		recovery.After = r.inventory()
 		if leftovers := recovery.Leftovers(); len(leftovers) > 0 {

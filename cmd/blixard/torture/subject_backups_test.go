@@ -95,7 +95,7 @@ func (s *backupsSubject) examine() {
 	// A restore keeps the data that it replaces. The earlier orphans stay for the judge of leftovers.
 	for _, orphan := range s.listOrphans() {
 		if !slices.Contains(earlierOrphans, orphan) {
-			s.insist("disk", "delete", "-y", orphan)
+			s.insist("disk", "purge", "-y", orphan)
 		}
 	}
 }

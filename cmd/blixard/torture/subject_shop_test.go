@@ -69,7 +69,7 @@ func (s *shopSubject) deleteReplacedLayers() error {
 	for _, disk := range list.Disks {
 		if strings.HasPrefix(disk.Vm, "web-") {
 			s.say("deleting an orphaned layer of %s on %s: %s", disk.Vm, disk.Node, disk.Reason)
-			s.insist("disk", "delete", "-y", disk.Node+"/"+disk.Id)
+			s.insist("disk", "purge", "-y", disk.Node+"/"+disk.Id)
 		}
 	}
 	return nil

@@ -100,7 +100,7 @@ func (r *tortureRun) vmNames() (names []string) {
 
 // createSubjects also adds the floating address, at which the clients reach them.
 func (r *tortureRun) createSubjects() {
-	r.insist("address", "add", r.rig.FloatingAddress)
+	r.insist("address", "create", r.rig.FloatingAddress)
 
 	var creating sync.WaitGroup
 	for _, s := range r.subjects {

@@ -209,7 +209,7 @@ func (p *plan) isOfPredecessor(backup *logv1.BackupSummary) bool {
 func (p *plan) lacksBackup(kind, name string) error {
 	if p.req.Isolated {
 		return apierr.FailedPrecondition("the "+kind+" "+name+" has no backup from that time, although it has not opted out",
-			"'blixard backup status' shows why, and 'blixard backup run' makes one")
+			"'blixard backup status' shows why, and 'blixard backup create' makes one")
 	}
 	p.note("The %s %s has no backup, and is not restored.", kind, name)
 	return nil

@@ -102,7 +102,7 @@ func (p *plan) readVM(backup *logv1.BackupSummary) (*plannedVM, error) {
 	for _, image := range record.InputArtifacts(saved.Spec, saved.Pins) {
 		if p.req.Isolated && !slices.Contains(backup.Images, image.Digest) {
 			return nil, apierr.FailedPrecondition(fmt.Sprintf("the backup of %s lacks the image %.12s", saved.Name, image.Digest),
-				"make a new one: 'blixard backup run "+saved.Name+"'")
+				"make a new one: 'blixard backup create "+saved.Name+"'")
 		}
 	}
 

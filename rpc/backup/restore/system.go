@@ -29,7 +29,7 @@ func (p *plan) chooseSystem(vm *plannedVM) error {
 
 	// A restore can use a system from elsewhere, but such a backup must not pass its check.
 	if p.req.Isolated && saved.Runner != nil && corebackup.HasSystem(saved.Spec) {
-		return apierr.FailedPrecondition("the backup of "+saved.Name+" lacks its system", "make a new one: 'blixard backup run "+saved.Name+"'")
+		return apierr.FailedPrecondition("the backup of "+saved.Name+" lacks its system", "make a new one: 'blixard backup create "+saved.Name+"'")
 	}
 	vm.system = p.listing.System(vm.backup.ClusterId, path)
 	if vm.system == nil && len(p.state.Holders(path)) == 0 {

@@ -46,7 +46,7 @@ func TestTarReadsSavedRegions(t *testing.T) {
 	f := &copyFile{saved: archive, disk: archive}
 
 	check(t, f.SaveBeforeImage(0, 7, []byte("deleted")))
-	check(t, os.Truncate(file, 0)) // as 'disk delete' does
+	check(t, os.Truncate(file, 0)) // as 'disk purge' does
 	check(t, f.SaveBeforeImage(4096, 5, []byte("first")))
 	check(t, f.SaveBeforeImage(8192, 1<<20, nil))
 	check(t, f.SaveBeforeImage(0, 4000, make([]byte, 4000)))

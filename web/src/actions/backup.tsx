@@ -21,7 +21,7 @@ export const backUp = (project?: string) =>
     title: `Back up now: ${project ?? "everything"}`,
     role: Role.OPERATOR,
     effect: "The backups begin at once, and the VMs continue to run. The list shows the progress.",
-    command: () => ["backup", "run", ...(project ? [project] : [])],
+    command: () => ["backup", "create", ...(project ? [project] : [])],
     run: () => api.backup.startBackups({ names: project ? [project] : [] }),
   });
 

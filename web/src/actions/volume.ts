@@ -86,6 +86,6 @@ export const deleteOrphan = ({ id, node, disk }: OrphanedDisk) =>
     role: Role.ADMIN, // the list does not show whether the disk belonged to a project
     effect: "These data are deleted permanently. A volume with the same name is not affected.",
     destroys: disk || id,
-    command: () => ["disk", "delete", `${node}/${id}`],
+    command: () => ["disk", "purge", `${node}/${id}`],
     run: () => api.disk.deleteOrphanedDisk({ id, node }),
   });

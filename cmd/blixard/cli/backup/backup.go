@@ -18,7 +18,7 @@ type Cmd struct {
 	Enable     enableCmd     `cmd:"" help:"Back up the cluster and all volumes each night, or change the settings."`
 	Status     statusCmd     `cmd:"" help:"Show the newest backup of each VM and volume, and what is not covered. Exits with 7 for an alert."`
 	List       listCmd       `cmd:"" aliases:"ls" help:"List the backups in the repository."`
-	Run        runCmd        `cmd:"" help:"Make backups now."`
+	Create     createCmd     `cmd:"" help:"Create backups now."`
 	Restore    restoreCmd    `cmd:"" help:"Bring back a project, a VM or a volume, in place or under another name."`
 	Verify     verifyCmd     `cmd:"" help:"Boot a backup in isolation, and run its health checks."`
 	Files      filesCmd      `cmd:"" help:"Print the compose file of a project, or another file of its deploy, from a backup."`
@@ -91,7 +91,7 @@ func (c *listCmd) Run(cli *cmdclient.Client) error {
 			Code: failure.ExitError,
 			What: "the repository has lost " + output.Count(len(list.Missing), "backup"),
 			Why:  fmt.Sprintf("%.8s is missing, although the retention keeps it", list.Missing[0].Id),
-			Next: "put the files back into snapshots/ of the repository if you can, and run 'blixard backup run'",
+			Next: "put the files back into snapshots/ of the repository if you can, and run 'blixard backup create'",
 		}
 	}
 	return nil

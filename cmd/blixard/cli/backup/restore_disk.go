@@ -41,7 +41,7 @@ func RestoreDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, pr
 	if err := restoreUnderLock(cli, ProjectLock(project), &req.Session, send); err != nil {
 		return err
 	}
-	fmt.Fprintf(cli.Err, "So does the source. Once you have checked the data: blixard disk delete %s/%s\n", disk.Node, disk.Id)
+	fmt.Fprintf(cli.Err, "So does the source. Once you have checked the data: blixard disk purge %s/%s\n", disk.Node, disk.Id)
 	return nil
 }
 

@@ -11,12 +11,12 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-type runCmd struct {
+type createCmd struct {
 	Names   []string `arg:"" optional:"" name:"name" help:"Projects, VMs or volumes (default: all)." predictor:"vm"`
 	ReadAll bool     `help:"Read all data, also those that are known to be unchanged."`
 }
 
-func (c *runCmd) Run(cli *cmdclient.Client) error {
+func (c *createCmd) Run(cli *cmdclient.Client) error {
 	status, err := startBackups(cli, &blixardv1.StartBackupsRequest{Names: c.Names, ReadAll: c.ReadAll})
 	if err != nil {
 		return err

@@ -12,18 +12,18 @@ import (
 
 // AddressCmd is 'blixard address'.
 type AddressCmd struct {
-	Add    addressAddCmd    `cmd:"" help:"Add floating addresses. One host in the subnet holds each, and offers all published ports at it."`
+	Create addressCreateCmd `cmd:"" help:"Create floating addresses. One host in the subnet holds each, and offers all published ports at it."`
 	List   addressListCmd   `cmd:"" aliases:"ls" help:"List floating addresses and their hosts."`
 	Update addressUpdateCmd `cmd:"" help:"Change the service that floating addresses follow."`
 	Delete addressDeleteCmd `cmd:"" aliases:"rm" help:"Delete floating addresses."`
 }
 
-type addressAddCmd struct {
+type addressCreateCmd struct {
 	Addresses []string `arg:"" name:"address" help:"Free IPv4 or IPv6 addresses in a subnet of the hosts, such as 192.168.1.50."`
 	Service   string   `placeholder:"[PROJECT/]NAME" help:"Keep the addresses on a host with a healthy replica of this service, which then sees its clients' addresses."`
 }
 
-func (c *addressAddCmd) Run(cli *cmdclient.Client) error {
+func (c *addressCreateCmd) Run(cli *cmdclient.Client) error {
 	return cli.ChangeAll(c.Addresses, nil, func(id, address string) (*cmdclient.Change, error) {
 		added, err := cli.API.Address.AddAddress(cli.Context(), &blixardv1.AddAddressRequest{RequestId: id, Address: address, Service: c.Service})
 		if err != nil {

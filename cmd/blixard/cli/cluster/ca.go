@@ -16,14 +16,14 @@ import (
 )
 
 type caCmd struct {
-	Show        caShowCmd        `cmd:"" default:"withargs" help:"Print the certificate of the CA."`
+	Get         caGetCmd         `cmd:"" default:"withargs" help:"Show the certificate of the CA."`
 	Fingerprint caFingerprintCmd `cmd:"" help:"Print the fingerprint of the CA."`
 	Replace     caReplaceCmd     `cmd:"" help:"Replace the CA and secrets.key. VMs keep running; all tokens are revoked."`
 }
 
-type caShowCmd struct{}
+type caGetCmd struct{}
 
-func (c *caShowCmd) Run(cli *cmdclient.Client) error {
+func (c *caGetCmd) Run(cli *cmdclient.Client) error {
 	r, err := cli.API.Access.GetAuthority(cli.Context(), &blixardv1.GetAuthorityRequest{})
 	if err != nil {
 		return err

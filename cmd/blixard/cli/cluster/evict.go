@@ -162,7 +162,7 @@ func (c *removeCmd) refuseCaller(why string) error {
 		Code: failure.ExitUsage,
 		What: "the server " + c.Name + " can't be evicted from here",
 		Why:  c.Name + " may have the CA's key and can pose as any server, and " + why,
-		Next: "on another server, as root or the daemon's user: 'blixard --context local user set-role local/NODE admin' with that server's name, " +
+		Next: "on another server, as root or the daemon's user: 'blixard --context local user update local/NODE --role admin' with that server's name, " +
 			"then 'blixard --context local node remove --evict " + c.Name + "'",
 	}
 }

@@ -20,15 +20,15 @@ import (
 // against the references.
 
 type pinsCmd struct {
-	Show pinsShowCmd `cmd:"" default:"withargs" help:"Show the flake inputs."`
-	Set  pinsSetCmd  `cmd:"" help:"Change the flake inputs for VMs that are created or updated later."`
+	Get    pinsGetCmd    `cmd:"" default:"withargs" help:"Show the flake inputs."`
+	Update pinsUpdateCmd `cmd:"" help:"Change the flake inputs for VMs that are created or updated later."`
 }
 
-type pinsShowCmd struct {
+type pinsGetCmd struct {
 	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
 }
 
-func (c *pinsShowCmd) Run(cli *cmdclient.Client) error {
+func (c *pinsGetCmd) Run(cli *cmdclient.Client) error {
 	r, err := cli.API.Cluster.GetPins(cli.Context(), &blixardv1.GetPinsRequest{Stale: c.Stale})
 	if err != nil {
 		return err
@@ -53,13 +53,13 @@ func showPins(cli *cmdclient.Client, pins *blixardv1.Pins) error {
 		table.Notes = append(table.Notes, fmt.Sprintf("Locked by sha256:%s (%s).", lock.GetDigest(), output.Bytes(lock.GetSizeBytes())))
 	} else {
 		table.Notes = append(table.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. "+
-			"'blixard cluster pins set --lock FILE' locks them for all VMs.")
+			"'blixard cluster pins update --lock FILE' locks them for all VMs.")
 	}
 	return cli.Print(pins, table)
 }
 
-// pinsSetCmd changes the given pins. An empty reference restores the default.
-type pinsSetCmd struct {
+// pinsUpdateCmd changes the given pins. An empty reference restores the default.
+type pinsUpdateCmd struct {
 	File           string  `short:"f" placeholder:"FILE" help:"${pins_file_help}" predictor:"file"`
 	Nixpkgs        *string `placeholder:"FLAKE" help:"Flake reference of nixpkgs (default: its unstable branch)."`
 	FlakeParts     *string `placeholder:"FLAKE" help:"Flake reference of flake-parts."`
@@ -68,15 +68,15 @@ type pinsSetCmd struct {
 	Lock           *string `placeholder:"FILE" help:"flake.lock file for these inputs. If empty, the first build of a VM locks them." predictor:"file"`
 }
 
-func (c *pinsSetCmd) Run(cli *cmdclient.Client) error {
-	if *c == (pinsSetCmd{}) {
+func (c *pinsUpdateCmd) Run(cli *cmdclient.Client) error {
+	if *c == (pinsUpdateCmd{}) {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "nothing to change",
 			Next: "use references such as --nixpkgs github:NixOS/nixpkgs/nixos-25.11, --lock FILE, or -f FILE for all pins",
 		}
 	}
-	hasOnlyFile := *c == (pinsSetCmd{File: c.File})
+	hasOnlyFile := *c == (pinsUpdateCmd{File: c.File})
 	if c.File != "" && !hasOnlyFile {
 		return failure.Usagef("-f replaces all pins, and cannot be combined with other flags")
 	}
@@ -111,7 +111,7 @@ func (c *pinsSetCmd) Run(cli *cmdclient.Client) error {
 
 // wantedPins returns the pins in -f, or else those of the cluster with the changes of the flags. It adds
 // the reference to a new lock to files.
-func (c *pinsSetCmd) wantedPins(cli *cmdclient.Client, files *draft.VM) (*blixardv1.Pins, error) {
+func (c *pinsUpdateCmd) wantedPins(cli *cmdclient.Client, files *draft.VM) (*blixardv1.Pins, error) {
 	if c.File != "" {
 		pins := &blixardv1.Pins{}
 		return pins, draft.ReadMessage(c.File, cli.In, files, pins)

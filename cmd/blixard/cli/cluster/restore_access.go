@@ -25,7 +25,7 @@ func (*reviewAccessCmd) Run(cli *cmdclient.Client) error {
 	if err := printAccess(cli); err != nil {
 		return err
 	}
-	fmt.Fprintln(cli.Err, "First repeat each revocation, with 'blixard user remove', 'user set-role', 'token revoke' or 'node remove --evict'.")
+	fmt.Fprintln(cli.Err, "First repeat each revocation, with 'blixard user remove', 'user update', 'token revoke' or 'node remove --evict'.")
 	if !cli.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
@@ -52,7 +52,7 @@ func askAboutAccess(cli *cmdclient.Client) error {
 		return err
 	}
 
-	words, err := ask(cli, "Correct the list with 'remove USER', 'set-role USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
+	words, err := ask(cli, "Correct the list with 'remove USER', 'update USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
 		"Type 'reviewed' if all of them may work again, or 'quit' to continue later.")
 	switch {
 	case err != nil:
@@ -79,8 +79,8 @@ func parseCorrection(verb string, args []string) (correction, error) {
 	switch {
 	case verb == "remove" && len(args) == 1:
 		return &userRemoveCmd{Name: args[0]}, nil
-	case verb == "set-role" && len(args) == 2:
-		return &userSetRoleCmd{Name: args[0], Role: args[1]}, nil
+	case verb == "update" && len(args) == 2:
+		return &userUpdateCmd{Name: args[0], Role: args[1]}, nil
 	case verb == "evict" && len(args) == 1:
 		return &removeCmd{Name: args[0], Evict: true}, nil
 	case verb == "revoke" && len(args) == 1:

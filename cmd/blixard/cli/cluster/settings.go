@@ -17,8 +17,8 @@ import (
 )
 
 type settingsCmd struct {
-	Show settingsShowCmd `cmd:"" default:"withargs" help:"Show the settings, and how soon VMs of a lost host restart elsewhere."`
-	Set  settingsSetCmd  `cmd:"" help:"Change the settings. VMs keep running."`
+	Get    settingsGetCmd    `cmd:"" default:"withargs" help:"Show the settings, and how soon VMs of a lost host restart elsewhere."`
+	Update settingsUpdateCmd `cmd:"" help:"Change the settings. VMs keep running."`
 }
 
 // SettingsFlags are changes to the settings of a cluster. A nil field leaves its setting unchanged.
@@ -154,9 +154,9 @@ func durationAsTyped(d time.Duration) string {
 	return d.String()
 }
 
-type settingsShowCmd struct{}
+type settingsGetCmd struct{}
 
-func (c *settingsShowCmd) Run(cli *cmdclient.Client) error {
+func (c *settingsGetCmd) Run(cli *cmdclient.Client) error {
 	settings, err := getSettings(cli)
 	if err != nil {
 		return err
@@ -164,12 +164,12 @@ func (c *settingsShowCmd) Run(cli *cmdclient.Client) error {
 	return showSettings(cli, settings)
 }
 
-type settingsSetCmd struct {
+type settingsUpdateCmd struct {
 	SettingsFlags
 }
 
-func (c *settingsSetCmd) Run(cli *cmdclient.Client) error {
-	if *c == (settingsSetCmd{}) {
+func (c *settingsUpdateCmd) Run(cli *cmdclient.Client) error {
+	if *c == (settingsUpdateCmd{}) {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "nothing to change",
@@ -181,7 +181,7 @@ func (c *settingsSetCmd) Run(cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	given, err := c.ToSettings("blixard cluster settings set", old)
+	given, err := c.ToSettings("blixard cluster settings update", old)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// withLease returns the settings after 'cluster settings set --lease'.
+// withLease returns the settings after 'cluster settings update --lease'.
 func withLease(t *testing.T, old *logv1.Settings, lease time.Duration) *logv1.Settings {
 	t.Helper()
 	given, err := (&SettingsFlags{Lease: &lease}).ToSettings("set", resource.Settings(old))

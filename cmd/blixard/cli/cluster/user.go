@@ -15,10 +15,10 @@ import (
 
 // UserCmd is 'blixard user'.
 type UserCmd struct {
-	Invite  userInviteCmd  `cmd:"" help:"Print the command with which a user logs in."`
-	List    userListCmd    `cmd:"" aliases:"ls" help:"List users."`
-	SetRole userSetRoleCmd `cmd:"" help:"Change the role of a user."`
-	Remove  userRemoveCmd  `cmd:"" aliases:"rm" help:"Remove a user, and revoke the tokens that the user has created."`
+	Invite userInviteCmd `cmd:"" help:"Print the command with which a user logs in."`
+	List   userListCmd   `cmd:"" aliases:"ls" help:"List users."`
+	Update userUpdateCmd `cmd:"" help:"Change the role of a user."`
+	Remove userRemoveCmd `cmd:"" aliases:"rm" help:"Remove a user, and revoke the tokens that the user has created."`
 }
 
 type userInviteCmd struct {
@@ -66,12 +66,12 @@ func (c *userListCmd) Run(cli *cmdclient.Client) error {
 	return cli.Print(r, userTable(r.Users...))
 }
 
-type userSetRoleCmd struct {
+type userUpdateCmd struct {
 	Name string `arg:"" help:"Name of the user, or local/NODE or local/NODE/UID for users at the Unix socket of a node."`
-	Role string `arg:"" enum:"none,viewer,operator,editor,admin" help:"none, viewer, operator, editor or admin."`
+	Role string `required:"" placeholder:"ROLE" enum:"none,viewer,operator,editor,admin" help:"none, viewer, operator, editor or admin."`
 }
 
-func (c *userSetRoleCmd) Run(cli *cmdclient.Client) error {
+func (c *userUpdateCmd) Run(cli *cmdclient.Client) error {
 	return cli.RunChange(func(id string) error {
 		r, err := cli.API.Access.SetUserRole(cli.Context(), &blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)})
 		if err != nil {

@@ -21,7 +21,7 @@ import (
 type DiskCmd struct {
 	List    diskListCmd    `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, orphaned disks, or the trash."`
 	Restore diskRestoreCmd `cmd:"" help:"Bring back a deleted or orphaned disk."`
-	Delete  diskDeleteCmd  `cmd:"" aliases:"rm" help:"Permanently delete orphaned disks, or disks in the trash."`
+	Purge   diskPurgeCmd   `cmd:"" help:"Permanently delete orphaned disks, or disks in the trash."`
 }
 
 type diskListCmd struct {
@@ -194,11 +194,11 @@ func (c *diskRestoreCmd) restoreAsNewVolume(cli *cmdclient.Client, disk *blixard
 	})
 }
 
-type diskDeleteCmd struct {
+type diskPurgeCmd struct {
 	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --trash' or 'disk list --orphaned' shows."`
 }
 
-func (c *diskDeleteCmd) Run(cli *cmdclient.Client) error {
+func (c *diskPurgeCmd) Run(cli *cmdclient.Client) error {
 	question := fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.Names), "disk"))
 	if err := cli.Confirm(question); err != nil {
 		return err

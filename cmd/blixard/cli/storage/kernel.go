@@ -9,7 +9,7 @@ import (
 // KernelCmd is 'blixard kernel'.
 type KernelCmd struct {
 	List kernelListCmd `cmd:"" aliases:"ls" help:"List the kernels for VMs with container images."`
-	Set  kernelSetCmd  `cmd:"" help:"Choose the current kernel, which a VM gets when you create, start or restart it."`
+	Use  kernelUseCmd  `cmd:"" help:"Choose the current kernel, which a VM gets when you create, start or restart it."`
 
 	Outdated kernelOutdatedCmd `cmd:"" help:"List the started VMs that lack the current kernel or agent."`
 	Upgrade  kernelUpgradeCmd  `cmd:"" help:"Restart the outdated VMs one at a time, and stop at the first that is not healthy."`
@@ -25,11 +25,11 @@ func (c *kernelListCmd) Run(cli *cmdclient.Client) error {
 	return cli.Print(r, kernelTable(r.GetKernels()...))
 }
 
-type kernelSetCmd struct {
+type kernelUseCmd struct {
 	Version string `arg:"" help:"Version of the kernel, as 'blixard kernel list' shows it, or newest."`
 }
 
-func (c *kernelSetCmd) Run(cli *cmdclient.Client) error {
+func (c *kernelUseCmd) Run(cli *cmdclient.Client) error {
 	if c.Version == "newest" {
 		c.Version = ""
 	}

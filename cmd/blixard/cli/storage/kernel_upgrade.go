@@ -330,10 +330,10 @@ func (u *kernelUpgrade) upgradeFailure(before, now *blixardv1.VM, problem string
 func (u *kernelUpgrade) wayBack(before *blixardv1.VM) string {
 	list, err := u.cli.API.Image.ListKernels(u.cli.Context(), &blixardv1.ListKernelsRequest{})
 	if err != nil {
-		return "'blixard kernel list' shows the kernels that 'blixard kernel set' can return to"
+		return "'blixard kernel list' shows the kernels that 'blixard kernel use' can return to"
 	}
 
-	const commands = "run 'blixard kernel set %s' and 'blixard vm restart %s'"
+	const commands = "run 'blixard kernel use %s' and 'blixard vm restart %s'"
 	had := bootspec.KernelOf(before.EffectiveSpec.GetBoot())
 	others := list.Kernels[min(1, len(list.Kernels)):]
 	for _, kernel := range others {

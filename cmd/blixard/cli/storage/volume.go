@@ -396,7 +396,7 @@ func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
 	}
 
 	const orphanNote = "%s has an orphaned volume: %s, named %s, %s. 'blixard disk restore %[1]s/%[2]s NAME' adds it to the cluster, " +
-		"and 'blixard disk delete %[1]s/%[2]s' deletes it"
+		"and 'blixard disk purge %[1]s/%[2]s' deletes it"
 	for _, orphan := range all.GetOrphanedVolumes() {
 		name := cmp.Or(orphan.GetName(), "?")
 		notes = append(notes, fmt.Sprintf(orphanNote, orphan.GetNode(), orphan.GetId(), name, output.Size(orphan.GetSizeBytes())))

@@ -171,7 +171,7 @@ func (c *volumeCheckCmd) replaceDisk(cli *cmdclient.Client, repaired *blixardv1.
 		Code: failure.ExitError,
 		What: c.Name + " was not changed",
 		Why:  repaired.Status.Node + " has not kept the repaired copy in its trash",
-		Next: "check that the host has free space, and that 'blixard cluster settings show' has a time for the trash",
+		Next: "check that the host has free space, and that 'blixard cluster settings get' has a time for the trash",
 	}
 }
 

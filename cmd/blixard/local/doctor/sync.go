@@ -85,6 +85,6 @@ func judgeSync(median time.Duration) *check {
 	}
 	return warning(
 		fmt.Sprintf("a write takes %d ms, so the loss of the leader could suspend VMs if this machine votes", writeMs),
-		fmt.Sprintf("%s, or run 'blixard cluster settings set --lease %ds'", useFasterDisk, record.AdvisedLeaseMs(writeMs)/1000),
+		fmt.Sprintf("%s, or run 'blixard cluster settings update --lease %ds'", useFasterDisk, record.AdvisedLeaseMs(writeMs)/1000),
 	)
 }

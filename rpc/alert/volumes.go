@@ -103,7 +103,7 @@ func adviseOnGrowth(view *cluster.State, volume *logv1.ClusterVolume) string {
 	owner := view.VMByUID(volume.Owner)
 	switch {
 	case owner == nil:
-		return "run 'blixard volume grow " + volume.Name + " --size SIZE' and restart its VM"
+		return "run 'blixard volume update " + volume.Name + " --size SIZE' and restart its VM"
 	case volume.Disk == bootspec.WritableLayerDisk:
 		return "keep them in a volume; 'blixard vm update " + owner.Name + " --size SIZE' enlarges the disk"
 	}

@@ -226,7 +226,7 @@ func (v *vm) explainOOMKill() *vmm.Exit {
 			"and was ended: use more memory (vm update --memory)"
 	case v.mayGrow():
 		exit.Message = fmt.Sprintf("the host ran short of memory, and the VM was furthest above its reservation of %d MiB: "+
-			"reserve more (mem_reservation, or vm resize --now --memory-reservation)", v.rec.ReservedMiB)
+			"reserve more (mem_reservation, or vm update --now --memory-reservation)", v.rec.ReservedMiB)
 	default:
 		exit.Message = "the host ran short of memory: leave more for hypervisors and other programs (serve --memory)"
 	}

@@ -87,7 +87,7 @@ test("a page of another origin gets nothing, even with the token", async ({ page
 
 test("each role is offered only what it may do", async ({ page, web, cluster }) => {
   await cluster.createIdle("job");
-  await cluster.run("vm resize job --cpus 2");
+  await cluster.run("vm update job --cpus 2");
   await cluster.run("volume create data");
   await cluster.run("network create back");
   async function offers(role: string) {

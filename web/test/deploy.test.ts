@@ -30,7 +30,7 @@ test("a pasted spec is planned and deployed", async ({ page, web, cluster }) => 
   await test.step("an outdated plan is refused", async () => {
     await plan(web, `${spec}memory: 64MiB`);
     await expect(web.row("Plan", "job")).toContainText("changed");
-    await cluster.run("vm resize job --cpus 2");
+    await cluster.run("vm update job --cpus 2");
     await web.button("Deploy").click();
     await expect(page.getByRole("alert")).toContainText("the plan has changed");
 

@@ -56,7 +56,7 @@ test("pictures", async ({ page, web, cluster }) => {
   await cluster.run(
     "run -dit --restart always --name dev -m 512m --copies 2 -v home:/home -p 28643:80 -l team=platform debian:12",
   );
-  await cluster.run("vm resize dev --cpus 2");
+  await cluster.run("vm update dev --cpus 2");
   await web.logIn(await cluster.user("ann", "admin"));
 
   await web.go("vms/dev/console");

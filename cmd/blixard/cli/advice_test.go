@@ -137,7 +137,6 @@ func TestGuessesLeadToTheRealName(t *testing.T) {
 		"resume web":                 "blixard vm resume",
 		"node top":                   "blixard node stats",
 		"node restore n1":            "blixard node uncordon",
-		"vm resize web --restart":    "--now",
 		"vm build web --restart":     "--now",
 		"vm rollback web --restart":  "--now",
 		"vm create web --port 80:80": "--publish",

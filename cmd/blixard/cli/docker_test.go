@@ -122,13 +122,13 @@ func TestBuildScriptPrintsUsage(t *testing.T) {
 func TestSmallVolumesWarnOfTheirFileSystem(t *testing.T) {
 	c := newCopyCluster(t, 2)
 	c.want("volume create tiny --size 10 --node n1", "no container can mount")
-	c.want("volume grow tiny --size 256 --no-wait", "no container can mount")
+	c.want("volume update tiny --size 256 --no-wait", "no container can mount")
 
 	c.want("volume create small --size 16 --node n1", `\Asmall\n\z`)
-	c.want("volume grow small --size 256 --no-wait", "keeps its small journal")
+	c.want("volume update small --size 256 --no-wait", "keeps its small journal")
 
 	c.want("volume create stepwise --size 64 --node n1")
-	c.want("volume grow stepwise --size 256 --no-wait", "keeps its small journal")
+	c.want("volume update stepwise --size 256 --no-wait", "keeps its small journal")
 }
 
 func TestCreateVolumeAcceptsExistingOne(t *testing.T) {

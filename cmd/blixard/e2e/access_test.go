@@ -148,7 +148,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	}{
 		{"operator", []string{"auth can-i operate", "vm restart shell", "node uncordon n1"}},
 		{"editor", []string{"auth can-i exec", "image upload " + file + " editor-file"}},
-		{"admin", []string{"user list -o json", "token list -o json", "cluster save-state " + file + ".backup", "vm create root --process -- /bin/sleep 1000", "vm resize shell --memory 300",
+		{"admin", []string{"user list -o json", "token list -o json", "cluster save-state " + file + ".backup", "vm create root --process -- /bin/sleep 1000", "vm update shell --memory 300",
 			"vm key new", "vm key web --replace -y", "vm delete -y shell"}},
 	} {
 		user.Must("vm", "list")

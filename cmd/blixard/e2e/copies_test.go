@@ -207,7 +207,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 	c.Must("--timeout", "60s", "vm", "stop", "roamer")
 	c.Must("--timeout", "120s", "volume", "update", "data", "--copies", "2")
 	mirror := r.awaitCopy()
-	c.Must("volume", "grow", "data", "--size", "48")
+	c.Must("volume", "update", "data", "--size", "48")
 	c.Must("--timeout", "120s", "vm", "start", "roamer")
 	c.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 48<<20, "uid="+r.vm.GetUid()+" attempt=1"), "logs", "--no-saved", "roamer")
 	writer := c.HostOf("roamer")
@@ -312,7 +312,7 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 	r := watchRoamer(c)
 	writer := c.HostOf("roamer")
 	mirror := r.awaitCopy()
-	c.Must("volume", "grow", "data", "--size", "48")
+	c.Must("volume", "update", "data", "--size", "48")
 	third := c.nodes[slices.IndexFunc(c.nodes, func(n *Node) bool { return n != writer && n != mirror })]
 	for _, to := range []*Node{mirror, third} {
 		if m := r.migrateTo(to.Name); m.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {

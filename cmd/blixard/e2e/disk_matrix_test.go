@@ -73,9 +73,9 @@ var calmRows = []row{
 	{"vm restart", "==========", func(m *matrix) { m.runOnAll("vm", "restart") }, true},
 	{"vm stop, vm start", "==========", func(m *matrix) { m.runOnAll("vm", "stop"); m.runOnAll("vm", "start") }, true},
 	{"vm pause, vm resume", "==========", (*matrix).pauseAndResume, true},
-	{"vm resize", "==========", func(m *matrix) {
+	{"vm update --memory", "==========", func(m *matrix) {
 		for _, vm := range m.imageVMs() {
-			m.Must("vm", "resize", vm, "--memory", "224", "--now")
+			m.Must("vm", "update", vm, "--memory", "224", "--now")
 		}
 	}, true},
 	{"vm update, vm rollback", "==========", (*matrix).updateAndRollBack, false},
@@ -89,7 +89,7 @@ var calmRows = []row{
 	{"snapshot create, snapshot restore, snapshot delete", "<<<<====<<", (*matrix).revertToSnapshot, false},
 	{"vm clone", "==========", (*matrix).cloneAll, false},
 	{"backup restore", "bbbb=bb=bb", (*matrix).restoreFromBackups, true},
-	{"volume create, volume grow, volume delete", "==========", (*matrix).growVolumes, true},
+	{"volume create, volume update --size, volume delete", "==========", (*matrix).growVolumes, true},
 	{"volume update", "==========", (*matrix).changeCopyCount, true},
 	{"daemons killed", "==========", func(m *matrix) {
 		for _, n := range m.nodes {
@@ -754,7 +754,7 @@ func (m *matrix) writtenFiles(vm string) (files []string) {
 
 func (m *matrix) growVolumes() {
 	for _, name := range []string{"raw", "extra", "archive"} {
-		m.Must("volume", "grow", name, "--size", "24")
+		m.Must("volume", "update", name, "--size", "24")
 		if r := m.Run("volume", "create", name, "--size", "16"); r.code == 0 {
 			m.recordFault("there are two volumes %s", name)
 		}

@@ -87,7 +87,7 @@ func TestGuestGrowsButNeverFormatsVolume(t *testing.T) {
 		t.Errorf("the journal is too small for 1 GiB:\n%s", superblock)
 	}
 
-	c.Must("volume", "grow", "data", "--size", "3GiB")
+	c.Must("volume", "update", "data", "--size", "3GiB")
 	c.expectOutput(`Size\s+(2\.9|3\.0)G`, "run", "--rm", "-v", "data:/data", image, "df", "-h", "--output=size", "/data/file")
 
 	zeroBeginning(file)

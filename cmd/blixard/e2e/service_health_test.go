@@ -115,7 +115,7 @@ func TestBackupAfterACrashPassesTheFileSystemCheck(t *testing.T) {
 	c.Must("run", "-d", "--name", "db", "--size", "32m", "-v", "data:/data", image)
 
 	// The guest grows the file system, which then has a second block of group descriptors.
-	c.Must("volume", "grow", "data", "--size", "9GiB")
+	c.Must("volume", "update", "data", "--size", "9GiB")
 	c.Must("restart", "db")
 	c.Must("exec", "db", "sync")
 	c.expectOutput(`data +9216Mi +.* \([12]%\)`, "volume", "list")

@@ -88,7 +88,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	boot := clone.GetSpec().MemoryMiB()
 	resize := func(mib uint64, want string) {
 		c.Eventually(bootTimeout, "resize prints "+want, func() error { // a guest may stall on a busy machine
-			if out := c.Must("vm", "resize", "clone", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {
+			if out := c.Must("vm", "update", "clone", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {
 				return errors.New(out)
 			}
 			return nil

@@ -56,8 +56,8 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	if r := c.Must("vm", "explain", "first"); !strings.Contains(r, "which has its volume data") || strings.Count(r, "is not "+host.Name+", which has the VM's volume data") != 2 {
 		t.Error(r)
 	}
-	c.Must("volume", "grow", "data", "--size", "48")
-	c.Must("volume", "grow", "images", "--size", "96")
+	c.Must("volume", "update", "data", "--size", "48")
+	c.Must("volume", "update", "images", "--size", "96")
 	if r := c.Must("volume", "get", "data"); !strings.Contains(r, "first") {
 		t.Error(r)
 	}

@@ -48,7 +48,7 @@ func testTemplate(m machine) {
 	m.record("own memory of a VM from a template", m.run(`awk '/^Anonymous/ {print int($2 / 1024), "MiB"}' /proc/`+pid+"/smaps_rollup"))
 
 	before := m.run(fmt.Sprintf(checksum, pid))
-	m.run("blixard vm resize second --memory 240MiB; blixard vm resize second --memory 256MiB")
+	m.run("blixard vm update second --memory 240MiB; blixard vm update second --memory 256MiB")
 	m.expect("^"+before+"$", fmt.Sprintf(checksum, pid))
 	m.run("blixard snapshot create first saved; rm /var/lib/blixard/host/templates/*")
 	defer m.run("blixard snapshot delete -y saved")

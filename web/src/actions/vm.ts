@@ -147,7 +147,7 @@ function resize(vm: VM) {
     },
     command: ({ memory, cpus, restart }) => [
       "vm",
-      "resize",
+      "update",
       vm.name,
       "--memory",
       `${memory}MiB`,

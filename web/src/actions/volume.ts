@@ -64,7 +64,7 @@ export function volumeActions(volume: Volume) {
     fields: {
       size: { label: "Size in GiB", type: "number", min: nextSize, initial: String(nextSize) },
     },
-    command: ({ size }) => ["volume", "grow", volume.name, "--size", `${size}GiB`],
+    command: ({ size }) => ["volume", "update", volume.name, "--size", `${size}GiB`],
     run: ({ size }) => api.volume.updateVolume({ ...identity(volume), spec: { sizeBytes: BigInt(size) * GiB } }),
   });
   const remove = action({

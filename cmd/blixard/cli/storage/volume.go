@@ -31,8 +31,7 @@ type VolumeCmd struct {
 	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including orphaned volumes found on hosts."`
 	Import  volumeImportCmd  `cmd:"" help:"Copy a directory, a tar archive or a volume of Docker into a volume."`
 	Export  volumeExportCmd  `cmd:"" help:"Copy the files of a volume to a directory, a tar archive or a volume of Docker."`
-	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
-	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume, or the schedule of its backups."`
+	Update  volumeUpdateCmd  `cmd:"" help:"Change the size of a volume, its number of copies, or the schedule of its backups."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
 	Check   volumeCheckCmd   `cmd:"" help:"Check or repair the ext4 file system of a volume, or of a disk of a VM."`
 	Verify  volumeVerifyCmd  `cmd:"" help:"Compare the copies of a volume. Fails if they differ."`
@@ -108,7 +107,7 @@ func (c *volumeCreateCmd) showExisting(cli *cmdclient.Client, want *blixardv1.Cr
 	host := old.Status.GetNode()
 	switch {
 	case c.Size != nil && want.Spec.SizeBytes != size:
-		grow := "'blixard volume grow " + c.Name + " --size SIZE' enlarges it"
+		grow := "'blixard volume update " + c.Name + " --size SIZE' enlarges it"
 		return refuse("--size differs from its size, "+output.Size(size), rename+"; "+grow)
 	case c.Copies != nil && *c.Copies != copyCount:
 		update := fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies)
@@ -128,14 +127,18 @@ func (c *volumeCreateCmd) showExisting(cli *cmdclient.Client, want *blixardv1.Cr
 }
 
 type volumeUpdateCmd struct {
-	Name   string  `arg:"" help:"Name of the volume." predictor:"volume"`
-	Copies *uint32 `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3."`
-	Backup *string `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
+	Name   string         `arg:"" help:"Name of the volume." predictor:"volume"`
+	Size   *specfile.Size `placeholder:"SIZE" help:"Larger size, such as 20GiB. A running VM sees it at its next start."`
+	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3."`
+	Backup *string        `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
 }
 
 func (c *volumeUpdateCmd) Run(cli *cmdclient.Client) error {
-	if (c.Copies == nil) == (c.Backup == nil) {
-		return failure.Usagef("use either --copies or --backup")
+	if c.countChanges() != 1 {
+		return failure.Usagef("use exactly one of --size, --copies and --backup")
+	}
+	if c.Size != nil {
+		return c.grow(cli)
 	}
 
 	request := &blixardv1.UpdateVolumeRequest{Name: c.Name, Spec: &blixardv1.VolumeSpec{}}
@@ -159,6 +162,35 @@ func (c *volumeUpdateCmd) Run(cli *cmdclient.Client) error {
 			return showVolume(cli, volume)
 		}
 		return awaitCopiesAndShow(cli, "update", volume)
+	})
+}
+
+// countChanges returns how many of the flags are given. One request changes only one field.
+func (c *volumeUpdateCmd) countChanges() (count int) {
+	for _, isGiven := range []bool{c.Size != nil, c.Copies != nil, c.Backup != nil} {
+		if isGiven {
+			count++
+		}
+	}
+	return count
+}
+
+func (c *volumeUpdateCmd) grow(cli *cmdclient.Client) error {
+	return cli.RunChange(func(id string) error {
+		// The old size serves only for a warning, and the update reports each problem.
+		old, _ := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: true})
+		r, err := cli.API.Volume.UpdateVolume(cli.Context(), &blixardv1.UpdateVolumeRequest{
+			RequestId: id,
+			Name:      c.Name,
+			Spec:      &blixardv1.VolumeSpec{SizeBytes: uint64(*c.Size)},
+		})
+		if err != nil {
+			return err
+		}
+		if old.GetStatus().GetNode() != "" { // otherwise, the volume will be created with its new size
+			warnOfFileSystem(cli, r, old.Spec.GetSizeBytes())
+		}
+		return awaitAndShowVolume(cli, "update", r)
 	})
 }
 
@@ -226,30 +258,6 @@ func (c *volumeRecoverCmd) isRecovered(volume *blixardv1.Volume) (bool, error) {
 		Why:  "its copies have changed during the wait: " + vmview.CopiesText(status.Node, status.Replication),
 		Next: "blixard volume get " + c.Name,
 	}
-}
-
-type volumeGrowCmd struct {
-	Name string        `arg:"" help:"Name of the volume." predictor:"volume"`
-	Size specfile.Size `required:"" placeholder:"SIZE" help:"New size, such as 20GiB."`
-}
-
-func (c *volumeGrowCmd) Run(cli *cmdclient.Client) error {
-	return cli.RunChange(func(id string) error {
-		// The old size serves only for a warning, and the update reports each problem.
-		old, _ := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name, Stale: true})
-		r, err := cli.API.Volume.UpdateVolume(cli.Context(), &blixardv1.UpdateVolumeRequest{
-			RequestId: id,
-			Name:      c.Name,
-			Spec:      &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)},
-		})
-		if err != nil {
-			return err
-		}
-		if old.GetStatus().GetNode() != "" { // otherwise, the volume will be created with its new size
-			warnOfFileSystem(cli, r, old.Spec.GetSizeBytes())
-		}
-		return awaitAndShowVolume(cli, "grow", r)
-	})
 }
 
 // warnOfFileSystem names the lasting limits of a volume that has begun with at most firstBytes.

@@ -147,7 +147,7 @@ func validateEarly(d *draft.VM) error {
 	return d.Validate()
 }
 
-// SizeFlags are the part of [SpecFlags] that 'vm resize' has, too.
+// SizeFlags are the part of [SpecFlags] for memory and vCPUs.
 type SizeFlags struct {
 	Memory *specfile.Size `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2GiB (default 512m for a new VM)."`
 	Cpus   *float64       `placeholder:"N" help:"Number of vCPUs, rounded up (default 1 for a new VM)."`

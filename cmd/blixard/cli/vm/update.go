@@ -39,7 +39,8 @@ type updateCmd struct {
 func (*updateCmd) Help() string {
 	return "A missing flag leaves its field unchanged: the defaults below are those of a new VM. " +
 		"The guest gets a change at its next start, or with --now. " +
-		"Published ports, network aliases, labels, --rm, --on-host-loss and a lower --copies take effect at once.\n\n" +
+		"Published ports, network aliases, labels, --rm, --on-host-loss and a lower --copies take effect at once. " +
+		"So does --memory, up to the amount at the last start.\n\n" +
 		"Variables, labels, volumes and disks are added to those of the VM. " +
 		"Other repeatable flags replace their list, and the value none empties it (except in --group-add). " +
 		"--pull always follows a tag that has moved."
@@ -172,11 +173,16 @@ func (c *updateCmd) updateAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 		oldCopyCount := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
 		changesCopyCount := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopyCount
 
+		conditions := upToDate(vm)
+		if c.Memory != nil {
+			conditions = append(conditions, blixardv1.VMCondition_VM_CONDITION_RESIZED)
+		}
+
 		// Another host must also get a new system.
 		if !changesCopyCount && !vmspec.NixBuilt(vm.GetEffectiveSpec()) {
-			return upToDate(vm)
+			return conditions
 		}
-		return untilCopied(cli, vm, upToDate(vm)...)
+		return untilCopied(cli, vm, conditions...)
 	})
 }
 

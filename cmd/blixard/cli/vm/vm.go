@@ -14,7 +14,6 @@ type Cmd struct {
 	Restart  RestartCmd  `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
 	Pause    PauseCmd    `cmd:"" help:"Pause VMs."`
 	Resume   ResumeCmd   `cmd:"" help:"Resume paused VMs."`
-	Resize   resizeCmd   `cmd:"" help:"Change a VM's memory or CPUs."`
 	Migrate  migrateCmd  `cmd:"" help:"Move VMs to another host."`
 	Update   updateCmd   `cmd:"" help:"Change a VM's spec. Most changes take effect at the next start."`
 	Rollback rollbackCmd `cmd:"" help:"Return a VM to an earlier spec."`

@@ -96,7 +96,7 @@ func reasonNote(vm *blixardv1.VM) statusNote {
 		note += " (blixard logs " + vm.GetName() + " --unit UNIT)"
 	}
 	if reason == vocab.OutOfMemory && !bootspec.IsContainerName(vm.GetName()) {
-		note += " (blixard vm resize " + vm.GetName() + " --memory SIZE)"
+		note += " (blixard vm update " + vm.GetName() + " --memory SIZE)"
 	}
 	return statusNote{status.GetReason(), note}
 }

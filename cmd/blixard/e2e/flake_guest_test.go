@@ -35,7 +35,7 @@ func checkFlakeGuest(t *testing.T, settings ...string) {
 	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
 	own := gateway.Next()
 	flake := c.writeFlake("one", append(settings, fmt.Sprintf(`append="$append ip=%s::%s:255.255.0.0::cluster0:off ifname=cluster0:%s"`, own, gateway, mac))...)
-	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", flake, "--health", "agent",
+	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", flake, "--liveness", "agent",
 		"--set", fmt.Sprintf("interfaces=[{mac: %q, address: %s, ports: ['%s:7']}]", mac, own, address))
 	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	c.expectOutput(`blixard-agent`, "exec", "web", "ls", "/run")
@@ -68,7 +68,7 @@ func TestFlakeVMIsEmulatedWithoutKVM(t *testing.T) {
 		o.change = func(i int, n *Node) { change(i, n); n.Env = append(n.Env, "BLIXARD_KVM=no") }
 	})
 	boot := append(bootingLines(t), "cmdline='console=ttyS0 quiet panic=-1 reboot=t blixard.name=fixed'")
-	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", c.writeFlake("one", boot...), "--health", "agent")
+	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", c.writeFlake("one", boot...), "--liveness", "agent")
 	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	c.expectOutput(`tsc_early_khz=.* blixard.name=fixed`, "exec", "web", "cat", "/proc/cmdline")
 

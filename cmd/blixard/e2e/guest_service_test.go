@@ -80,7 +80,7 @@ func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
 	pushGuest(c)
-	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
+	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--liveness", "agent")
 	c.Await("web", bootTimeout, "is well", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	far := "n1"
 	if c.HostOf("web").Name == far {

@@ -88,9 +88,9 @@ health:
 	if now, _ := c.VM("web"); now.GetStatus().GetAttempt() != vm.GetStatus().GetAttempt() || now.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 		t.Errorf("it was ended: %v", now.GetStatus())
 	}
-	c.Fails(failure.ExitUsage, []string{"health.tcp.host"}, createTicker("x", "--health", "tcp://web:80")...)
-	c.Fails(failure.ExitUsage, []string{"want agent, tcp://"}, createTicker("x", "--health", "ftp://127.0.0.1")...)
-	c.Fails(failure.ExitUsage, []string{"health.agent", "no support for agent in process"}, createTicker("x", "--health", "agent")...)
+	c.Fails(failure.ExitUsage, []string{"health.tcp.host"}, createTicker("x", "--liveness", "tcp://web:80")...)
+	c.Fails(failure.ExitUsage, []string{"want agent, tcp://"}, createTicker("x", "--liveness", "ftp://127.0.0.1")...)
+	c.Fails(failure.ExitUsage, []string{"health.agent", "no support for agent in process"}, createTicker("x", "--liveness", "agent")...)
 }
 
 func TestAgentProbeRestartsHungGuest(t *testing.T) {

@@ -25,7 +25,7 @@ func TestFlakeVMIsSuspended(t *testing.T) {
 
 	c := startNixCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{} })
 	c.requireFreezers()
-	c.Must("--timeout", "300s", "vm", "create", vm, "--flake", c.writeFlake("one", bootingLines(t)...), "--health", "agent", "--on-host-loss", "replace")
+	c.Must("--timeout", "300s", "vm", "create", vm, "--flake", c.writeFlake("one", bootingLines(t)...), "--liveness", "agent", "--on-host-loss", "replace")
 	c.Await(vm, bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	host := c.HostOf(vm)
 	others := c.withoutNode(host)

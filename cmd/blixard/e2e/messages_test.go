@@ -107,5 +107,5 @@ func TestUnavailableResourcesAreExplained(t *testing.T) {
 		t.Fatal(r)
 	}
 	c.Fails(failure.ExitConflict, []string{"the network tiny has no free address", "network get tiny"}, image("two")...)
-	c.Fails(failure.ExitUsage, []string{"port 80 of the host at 127.0.0.1 is not the VM's", "remove the address"}, image("three", "--health", "tcp://127.0.0.1:80")...)
+	c.Fails(failure.ExitUsage, []string{"port 80 of the host at 127.0.0.1 is not the VM's", "remove the address"}, image("three", "--liveness", "tcp://127.0.0.1:80")...)
 }

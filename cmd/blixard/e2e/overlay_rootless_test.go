@@ -42,7 +42,7 @@ func TestOverlayWithoutRoot(t *testing.T) {
 	t.Parallel()
 	o := startRootless(t, 2)
 	port := fmt.Sprint(freePort(t))
-	o.run(o.Node(1), "db", "-p", port+":7", "--health", "tcp://:7")
+	o.run(o.Node(1), "db", "-p", port+":7", "--liveness", "tcp://:7")
 	o.run(o.Node(2), "web")
 	o.Fails(failure.ExitConflict, []string{port + "/tcp", "db"}, o.create("again", "-p", port+":7")...)
 	db := o.addressesOf("db")

@@ -151,7 +151,7 @@ func TestEachAccessToAVMLeavesAnAuditEvent(t *testing.T) {
 		o.flags = func(i int) []string { return map[bool][]string{true: {"--role", "server"}}[i > 1] }
 	})
 	pushGuest(c)
-	c.Must("--timeout", bootTimeout.String(), "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
+	c.Must("--timeout", bootTimeout.String(), "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--liveness", "agent")
 	putFile(t, c.dir+"/file", "content")
 
 	ann := c.newLogin(t, "ann", "editor")

@@ -125,7 +125,7 @@ func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
 	guestFiles(t)
 	c := startCluster(t, 3, oneServer)
 	pushGuest(c)
-	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
+	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--liveness", "agent")
 	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	file := filepath.Join(c.dir, "file")
 	if err := os.WriteFile(file, []byte("content"), 0o600); err != nil {

@@ -180,7 +180,7 @@ func TestGuestKeepsItsFilesThroughUnshareAndAMove(t *testing.T) {
 	db := fmt.Sprintf(`nixosConfigurations.db = guest { microvm.shares = [
 		{ tag = "var"; proto = "virtiofs"; source = "%s/microvms/data/var"; mountPoint = "/var"; } ]; };`, c.root)
 	flake := c.projectFlake(db, append(bootingLines(t), virtiofsdLine(t))...)
-	c.Must("vm", "create", "db", "--flake", flake+"#db", "--health", "agent")
+	c.Must("vm", "create", "db", "--flake", flake+"#db", "--liveness", "agent")
 	c.put("new", "from the guest")
 	c.Must("cp", c.root+"/new", "db:/var/new")
 

@@ -15,11 +15,11 @@ import (
 
 // HealthFlags are the part of [SpecFlags] for the health check.
 type HealthFlags struct {
-	Health              string         `placeholder:"PROBE" help:"${spec_health_help}"`
-	HealthCmd           string         `placeholder:"COMMAND" help:"Shell command that checks the health (default: that of the image)."`
-	HealthInterval      *time.Duration `placeholder:"TIME" help:"Time between health checks (default 30s; with --health 10s)."`
-	HealthTimeout       *time.Duration `placeholder:"TIME" help:"Time after which a health check fails (default 30s; with --health 5s)."`
-	HealthStartPeriod   *time.Duration `placeholder:"TIME" help:"Time after the start in which failures don't count (default 0s; with --health 30s)."`
+	Liveness            string         `placeholder:"PROBE" help:"${spec_liveness_help}"`
+	HealthCmd           string         `placeholder:"COMMAND" help:"Shell command that reports the health, without restarts (default: that of the image)."`
+	HealthInterval      *time.Duration `placeholder:"TIME" help:"Time between health checks (default 30s; with --liveness 10s)."`
+	HealthTimeout       *time.Duration `placeholder:"TIME" help:"Time after which a health check fails (default 30s; with --liveness 5s)."`
+	HealthStartPeriod   *time.Duration `placeholder:"TIME" help:"Time after the start in which failures don't count (default 0s; with --liveness 30s)."`
 	HealthStartInterval *time.Duration `placeholder:"TIME" help:"Time between health commands in the start period (default 5s)."`
 	HealthRetries       *uint32        `placeholder:"N" help:"Failed checks in a row after which the VM is unhealthy (default 3)."`
 	NoHealthcheck       bool           `help:"Disable the health check, also that of the image."`
@@ -28,7 +28,7 @@ type HealthFlags struct {
 func (f *HealthFlags) applyHealth(d *draft.VM) error {
 	if f.NoHealthcheck {
 		if *f != (HealthFlags{NoHealthcheck: true}) {
-			return failure.Usagef("--no-healthcheck can't be combined with other --health flags")
+			return failure.Usagef("--no-healthcheck can't be combined with --liveness or other flags of the health check")
 		}
 		d.Spec.Health = &blixardv1.Health{Probe: &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}}
 		return nil
@@ -36,12 +36,12 @@ func (f *HealthFlags) applyHealth(d *draft.VM) error {
 
 	health := cmp.Or(d.Spec.Health, &blixardv1.Health{})
 	switch {
-	case f.Health != "" && f.HealthCmd != "":
-		return failure.Usagef("--health-cmd can't be combined with --health")
+	case f.Liveness != "" && f.HealthCmd != "":
+		return failure.Usagef("--health-cmd can't be combined with --liveness")
 	case f.HealthCmd != "":
 		health.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/bin/sh", "-c", f.HealthCmd}}}
-	case f.Health != "":
-		if err := setProbe(health, f.Health); err != nil {
+	case f.Liveness != "":
+		if err := setProbe(health, f.Liveness); err != nil {
 			return err
 		}
 	}
@@ -64,7 +64,7 @@ func (f *HealthFlags) tunesCheckOfImage(spec *blixardv1.VMSpec) bool {
 	return lacksProbe && *f != HealthFlags{}
 }
 
-// setProbe parses the value of --health.
+// setProbe parses the value of --liveness.
 func setProbe(health *blixardv1.Health, text string) error {
 	switch text {
 	case "process":
@@ -77,9 +77,9 @@ func setProbe(health *blixardv1.Health, text string) error {
 
 	target, err := url.Parse(text)
 	if err != nil {
-		return failure.Usagef("--health %s: %v", text, err)
+		return failure.Usagef("--liveness %s: %v", text, err)
 	}
-	unknownProbe := failure.Usagef("--health %s: want agent, tcp://[HOST]:PORT, http://[HOST]:PORT/PATH or process", text)
+	unknownProbe := failure.Usagef("--liveness %s: want agent, tcp://[HOST]:PORT, http://[HOST]:PORT/PATH or process", text)
 	if target.Scheme != "tcp" && target.Scheme != "http" {
 		return unknownProbe
 	}
@@ -90,7 +90,7 @@ func setProbe(health *blixardv1.Health, text string) error {
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil {
-		return failure.Usagef("--health %s: want a port, as in %s://:8080", text, target.Scheme)
+		return failure.Usagef("--liveness %s: want a port, as in %s://:8080", text, target.Scheme)
 	}
 
 	if target.Scheme == "http" {

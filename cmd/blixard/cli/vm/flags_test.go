@@ -78,7 +78,7 @@ func TestFlagsChangeSpec(t *testing.T) {
 		"ports bring the default network": {kernelVM, "-p 8080:80", "boot: {}, interfaces: [{network: default, ports: ['8080:80']}]"},
 		"ports go to the first network": {kernelVM, "-p 8080:80 --network shop,10.1.0.5",
 			"boot: {}, interfaces: [{network: shop, address: 10.1.0.5, ports: ['8080:80']}]"},
-		"a new probe keeps the timing": {"boot: {}, health: {agent: {}, interval: 3s}", "--health tcp://:80",
+		"a new probe keeps the timing": {"boot: {}, health: {agent: {}, interval: 3s}", "--liveness tcp://:80",
 			"boot: {}, health: {tcp: {port: 80}, interval: 3s}"},
 		"a new program keeps the variables": {"process: {argv: [/a], env: {A: b}}", "--process -- /b", "process: {argv: [/b], env: {A: b}}"},
 		"a volume without a path is a disk": {kernelVM, "-v data:ro", "boot: {}, volumes: ['data:ro']"},

@@ -31,13 +31,13 @@ type Cmd struct {
 
 // LongHelp has the help texts that don't fit in the line of their flag.
 var LongHelp = kong.Vars{
-	"create_file_help": "YAML file with one or more VM specs, or - for standard input. Repeatable.",
-	"update_file_help": "YAML file with complete new specs, or - for standard input. Repeatable.",
-	"spec_flake_help":  "Flake that defines the VM: a directory (./infra#web), which needs Nix here, or a reference such as github:me/infra.",
-	"spec_health_help": "Health check: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH. Unhealthy VMs are restarted.",
-	"spec_volume_help": "Mount a volume, or a local file or directory. Without a container image, NAME[:ro] attaches a disk. Repeatable.",
-	"spec_set_help":    "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
-	"spec_secret_help": "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
+	"create_file_help":   "YAML file with one or more VM specs, or - for standard input. Repeatable.",
+	"update_file_help":   "YAML file with complete new specs, or - for standard input. Repeatable.",
+	"spec_flake_help":    "Flake that defines the VM: a directory (./infra#web), which needs Nix here, or a reference such as github:me/infra.",
+	"spec_liveness_help": "Restart the VM when this health check fails: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH.",
+	"spec_volume_help":   "Mount a volume, or a local file or directory. Without a container image, NAME[:ro] attaches a disk. Repeatable.",
+	"spec_set_help":      "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
+	"spec_secret_help":   "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
 	"spec_on_host_loss_help": "If the host is lost: wait for it, or replace the VM elsewhere without its files " +
 		"(default: wait if the VM keeps data; with --copies 2 it restarts elsewhere with its data). A VM with persistent disks can't change to replace.",
 	"spec_on_lease_end_help": "When the --lease ends: suspend the VM until contact returns, or kill it, " +

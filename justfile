@@ -46,7 +46,7 @@ build:
 
 # A three-node cluster on this machine, to play with
 dev-cluster *flags: build
-    bin/blixard dev-cluster {{flags}}
+    bin/blixard cluster dev {{flags}}
 
 # Run the benchmarks (docs/dev/benchmarks.md)
 bench pattern=".":

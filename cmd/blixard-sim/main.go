@@ -1,5 +1,5 @@
 // Command blixard-sim runs simulated clusters: one seed, or many in parallel processes until a check
-// fails. The command can shrink a failure to a few lines. `blixard sim` executes it.
+// fails. The command can shrink a failure to a few lines.
 //
 //	blixard-sim run    WORLD [-events] [-follow NAMES] [-until STEP]
 //	blixard-sim soak   -seeds K [-first N] [-jobs J] [-out DIR]

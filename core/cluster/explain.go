@@ -58,7 +58,7 @@ func (s *State) ExplainWithForecast(name string, maxHosts int, forecast func(*lo
 		summary += s.explainNoSystem(vm)
 	}
 	if risk == copies.NoHostFits && s.HostLossRisk(vm) == "" {
-		summary += "; after the loss of its host, other VMs would take the room that it needs (blixard rehearse --lose " + vm.Placement.GetNode() + ")"
+		summary += "; after the loss of its host, other VMs would take the room that it needs (blixard cluster rehearse --lose " + vm.Placement.GetNode() + ")"
 	}
 	summary += view.DescribeFaults(vm)
 	summary += s.explainTies(vm)

@@ -25,7 +25,7 @@ var (
 	RoleInvalid = define("RoleInvalid", "the role is missing or unknown", "use viewer, operator, editor or admin")
 	RoleTooLow  = define("RoleTooLow",
 		"%[1]s has the role %[2]s, and the right '%[3]s' requires the role %[4]s",
-		"ask an admin for this role; 'blixard auth can-i --help' lists the rights")
+		"ask an admin for this role; 'blixard user can-i --help' lists the rights")
 	StateFull = define("StateFull",
 		"the records of the cluster use %[1]s MiB, and the limit for the role %[2]s is %[3]s MiB",
 		"delete VMs, snapshots or other resources with large specs or annotations")

@@ -259,4 +259,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster would not survive the loss of one of {{ $value }} nodes: {{ $labels.effect }}"
-          description: "'blixard rehearse --lose any' shows the nodes, their VMs and the reasons."
+          description: "'blixard cluster rehearse --lose any' shows the nodes, their VMs and the reasons."

@@ -168,9 +168,9 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 // maxNamedNodes is how many nodes the line about a survey names for one effect.
 const maxNamedNodes = 3
 
-// describeSurvey returns the result of 'rehearse --lose any' in one line.
+// describeSurvey returns the result of 'cluster rehearse --lose any' in one line.
 func describeSurvey(result *backend.SurveyResult) string {
-	const details = "'blixard rehearse --lose any' shows"
+	const details = "'blixard cluster rehearse --lose any' shows"
 	if result == nil {
 		return "The loss of each node is being rehearsed; " + details + " the result."
 	}

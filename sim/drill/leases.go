@@ -25,7 +25,7 @@ const renewalTime = time.Second
 
 // drillFailover switches a host off. The cluster must mark it as suspect after three renewals. If a VM can start elsewhere,
 // the host must be fenced after one lease. VMs with copies must then run there. The guests of other hosts
-// must continue without a suspension. Each VM must fare as 'blixard rehearse' has forecast.
+// must continue without a suspension. Each VM must fare as 'blixard cluster rehearse' has forecast.
 func drillFailover(w *env, r *rand.Rand) {
 	lost := w.chooseHostToLose(r)
 	if lost == nil {

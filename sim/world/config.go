@@ -53,7 +53,7 @@ type Hardware struct {
 	Uncontained bool
 	// WithoutFreezer, if set, makes every n-th machine unable to suspend a VM.
 	WithoutFreezer int
-	// SharedPorts makes pairs of nodes share their host ports, as with 'blixard dev-cluster'.
+	// SharedPorts makes pairs of nodes share their host ports, as with 'blixard cluster dev'.
 	SharedPorts bool
 	// TemplateLimit, if set, overrides how many templates a host keeps.
 	TemplateLimit int

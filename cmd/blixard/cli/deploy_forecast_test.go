@@ -54,7 +54,7 @@ func TestEachForecastCountsTheOtherVMsOfTheHost(t *testing.T) {
 	c.want("node uncordon n1")
 	create("first", "--memory 1200 --copies 2")
 	create("second", "--memory 1200 --copies 2")
-	c.want("rehearse --lose n1", "finds no host: second")
+	c.want("cluster rehearse --lose n1", "finds no host: second")
 
 	// On a busy machine, a call may end before the survey.
 	const maxTries = 40

@@ -48,8 +48,16 @@ type clusterCmd struct {
 	Init initCmd `cmd:"" help:"Create a cluster with this node as its first member."`
 	Join joinCmd `cmd:"" help:"Add this node to an existing cluster."`
 	cluster.Cmd
-	Restore restoreCmd `cmd:"" help:"Restore a lost cluster from its recovery sheet or a file, or continue a restore."`
-	Rejoin  rejoinCmd  `cmd:"" help:"Shut down this node's guests, and add it to the restored cluster."`
+	Restore restoreCmd    `cmd:"" help:"Restore a lost cluster from its recovery sheet or a file, or continue a restore."`
+	Rejoin  rejoinCmd     `cmd:"" help:"Shut down this node's guests, and add it to the restored cluster."`
+	Dev     devClusterCmd `cmd:"" help:"Run a temporary cluster of several nodes on this machine, for trying things out."`
+}
+
+// vmCmd adds the commands that describe specs.
+type vmCmd struct {
+	vm.Cmd
+	Schema  schemaCmd         `cmd:"" help:"Print the JSON schema of spec files, for editors."`
+	Modules deploy.ModulesCmd `cmd:"" hidden:"" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`
 }
 
 // nodeCmd adds the commands for hosts to those of a client.
@@ -72,47 +80,40 @@ type rootCmd struct {
 	Tag    storage.TagCmd    `cmd:"" docker:"" group:"Images:" help:"Give a container image one more name."`
 	Rmi    storage.RmiCmd    `cmd:"" docker:"" group:"Images:" help:"Delete images that no VM uses."`
 
-	Deploy     deploy.Cmd          `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
-	Compose    composecmd.Cmd      `cmd:"" group:"Resources:" help:"Run the commands of Docker Compose: up, run, exec, logs, ..."`
-	Project    projectcmd.Cmd      `cmd:"" group:"Resources:" help:"List, roll back or delete projects."`
-	Status     statuscmd.Cmd       `cmd:"" group:"Resources:" help:"Show whether nodes, projects and backups are healthy. Exits with 7 for a problem."`
-	VM         vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, migrate, console, ..."`
-	Node       nodeCmd             `cmd:"" group:"Resources:" help:"Manage machines: list, invite, drain, remove, ..."`
-	Events     cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
-	Volume     storage.VolumeCmd   `cmd:"" group:"Resources:" help:"Manage volumes: disks that exist independently of any VM."`
-	Secret     storage.SecretCmd   `cmd:"" group:"Resources:" help:"Manage secrets: passwords and keys that only their VMs can read."`
-	Disk       storage.DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and restore deleted or orphaned ones."`
-	Snapshot   storage.SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
-	Image      storage.ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`
-	Kernel     storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose and upgrade the kernel of VMs with container images."`
-	System     storage.SystemCmd   `cmd:"" group:"Resources:" help:"Show what uses the disks of the nodes."`
-	Network    cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
-	Address    cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
-	Web        webcmd.Cmd          `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
-	DevCluster devClusterCmd       `cmd:"" name:"dev-cluster" group:"Clusters:" help:"Run a temporary cluster of several nodes on this machine, for trying things out."`
-	Serve      serveCmd            `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
-	Doctor     doctorCmd           `cmd:"" group:"Clusters:" help:"Check whether this machine can run VMs, and show the remedies."`
-	Cluster    clusterCmd          `cmd:"" group:"Clusters:" help:"Create, join or restore a cluster, and manage its settings."`
-	Backup     backup.Cmd          `cmd:"" group:"Clusters:" help:"Back up the cluster and its volumes regularly, and restore them."`
-	Ingress    ingress.Cmd         `cmd:"" group:"Clusters:" help:"Serve the domains of all projects with HTTPS."`
-	Alert      cluster.AlertCmd    `cmd:"" group:"Clusters:" help:"Show the problems that need a person, and send them to a webhook."`
-	Rehearse   cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
-	Debug      cluster.DebugCmd    `cmd:"" group:"Clusters:" help:"Find out where the daemon of a node spends its time and memory."`
+	Deploy   deploy.Cmd          `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
+	Compose  composecmd.Cmd      `cmd:"" group:"Resources:" help:"Run the commands of Docker Compose: up, run, exec, logs, ..."`
+	Project  projectcmd.Cmd      `cmd:"" group:"Resources:" help:"List, roll back or delete projects."`
+	Status   statuscmd.Cmd       `cmd:"" group:"Resources:" help:"Show whether nodes, projects and backups are healthy. Exits with 7 for a problem."`
+	VM       vmCmd               `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, migrate, console, ..."`
+	Node     nodeCmd             `cmd:"" group:"Resources:" help:"Manage machines: list, invite, drain, remove, ..."`
+	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
+	Volume   storage.VolumeCmd   `cmd:"" group:"Resources:" help:"Manage volumes: disks that exist independently of any VM."`
+	Secret   storage.SecretCmd   `cmd:"" group:"Resources:" help:"Manage secrets: passwords and keys that only their VMs can read."`
+	Disk     storage.DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and restore deleted or orphaned ones."`
+	Snapshot storage.SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
+	Image    storage.ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`
+	Kernel   storage.KernelCmd   `cmd:"" group:"Resources:" help:"Choose and upgrade the kernel of VMs with container images."`
+	System   storage.SystemCmd   `cmd:"" group:"Resources:" help:"Show what uses the disks of the nodes."`
+	Network  cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
+	Address  cluster.AddressCmd  `cmd:"" group:"Resources:" help:"Manage floating addresses: they move to another host when theirs is lost."`
+	Web      webcmd.Cmd          `cmd:"" group:"Clusters:" help:"Open the web console in your browser."`
+	Serve    serveCmd            `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
+	Doctor   doctorCmd           `cmd:"" group:"Clusters:" help:"Check whether this machine can run VMs, and show the remedies."`
+	Cluster  clusterCmd          `cmd:"" group:"Clusters:" help:"Create, join or restore a cluster, and manage its settings."`
+	Backup   backup.Cmd          `cmd:"" group:"Clusters:" help:"Back up the cluster and its volumes regularly, and restore them."`
+	Ingress  ingress.Cmd         `cmd:"" group:"Clusters:" help:"Serve the domains of all projects with HTTPS."`
+	Alert    cluster.AlertCmd    `cmd:"" group:"Clusters:" help:"Show the problems that need a person, and send them to a webhook."`
 
 	Login    cluster.LoginCmd   `cmd:"" group:"Access:" help:"Log in to a cluster with an invitation, or to a registry."`
 	Logout   cluster.LogoutCmd  `cmd:"" group:"Access:" help:"Remove the login for a registry."`
 	Contexts cluster.ContextCmd `cmd:"" name:"context" group:"Access:" help:"Choose between the clusters that you have logged in to."`
 	User     cluster.UserCmd    `cmd:"" group:"Access:" help:"Invite users, and manage their roles."`
 	Token    cluster.TokenCmd   `cmd:"" group:"Access:" help:"Manage API tokens and open invitations."`
-	Auth     cluster.AuthCmd    `cmd:"" group:"Access:" help:"Check your rights, and revocations."`
 
 	Completion completionCmd `cmd:"" group:"This program:" help:"Print shell completion code for bash, zsh or fish."`
-	Schema     schemaCmd     `cmd:"" group:"This program:" help:"Print the JSON schema of spec files, for editors."`
 	Version    versionCmd    `cmd:"" group:"This program:" help:"Show the version."`
 
-	Container containerCmd      `cmd:"" hidden:"" group:"Daily work:" help:"Delete ended VMs. Docker's other commands in this group are the daily ones."`
-	Modules   deploy.ModulesCmd `cmd:"" hidden:"" group:"This program:" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`
-	Sim       simCmd            `cmd:"" hidden:"" group:"This program:" help:"Run simulated clusters (executes blixard-sim)."`
+	Container containerCmd `cmd:"" hidden:"" group:"Daily work:" help:"Delete ended VMs. Docker's other commands in this group are the daily ones."`
 }
 
 // shortenCommand replaces Docker's longer names, such as 'container ls'. A second copy of these commands in

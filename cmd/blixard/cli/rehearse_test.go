@@ -27,31 +27,31 @@ func TestRehearseShowsEachOutcome(t *testing.T) {
 		`^1 VM finds no host: big +needs 3 GiB; the largest suitable host, n., has \d+ MiB free$`, `are unavailable: data\.$`,
 		`^Hosts that can.t freeze VMs kill them .*: n1\. `, `^The servers keep their quorum\. The next loss of n2 or n3 would stop changes\.$`,
 	}
-	c.want("rehearse --lose n1", n1...)
-	c.want("rehearse --lose zone=a", n1...)
-	c.want("rehearse --lose n1 -o name", `\Abig\nmail\n\z`)
-	c.want("rehearse --lose n1 -o json", `"outcome": +"LOSS_OUTCOME_NO_HOST"`, `"survives": +false`)
-	c.want("rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +19 s`, `continue with fewer copies: db/root`)
-	c.want("rehearse --lose n2,n3", `^2 VMs on remaining hosts are killed within 15 s: big, web`, `^The servers lose their quorum`)
-	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
-	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose zone=any"), `^If zone=b is lost:$`)
+	c.want("cluster rehearse --lose n1", n1...)
+	c.want("cluster rehearse --lose zone=a", n1...)
+	c.want("cluster rehearse --lose n1 -o name", `\Abig\nmail\n\z`)
+	c.want("cluster rehearse --lose n1 -o json", `"outcome": +"LOSS_OUTCOME_NO_HOST"`, `"survives": +false`)
+	c.want("cluster rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +19 s`, `continue with fewer copies: db/root`)
+	c.want("cluster rehearse --lose n2,n3", `^2 VMs on remaining hosts are killed within 15 s: big, web`, `^The servers lose their quorum`)
+	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
+	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose zone=any"), `^If zone=b is lost:$`)
 	c.want("cluster status", `^Rehearsal: the loss of n1 or n2 or n3 would leave up to 2 VMs down|is being rehearsed`)
 
-	c.match(c.want("rehearse --drain n3"), `^the copy of db/root on n3 is replaced by one on n1$`)
+	c.match(c.want("node drain n3 --dry-run"), `^the copy of db/root on n3 is replaced by one on n1$`)
 	c.want("node drain n2 --dry-run", `^the copy of db/root on n2 is replaced by one on n1$`)
-	c.want("rehearse --drain n2,n3", `^the copy of db/root on n3 stays`)
+	c.want("node drain n2 n3 --dry-run", `^the copy of db/root on n3 stays`)
 
 	c.want("vm update mail --on-host-loss wait")
 	c.want("vm update big --on-host-loss wait")
 	c.want("vm update other --on-host-loss wait")
 	c.want("vm update third --on-host-loss wait")
-	c.want("rehearse --lose any", `\AAll VMs run again after the loss of any one of n1, n2, n3, except those with on_host_loss wait: big, mail, `)
+	c.want("cluster rehearse --lose any", `\AAll VMs run again after the loss of any one of n1, n2, n3, except those with on_host_loss wait: big, mail, `)
 
-	c.run(failure.ExitNotFound, &trigger{}, "rehearse --lose n9")
-	c.run(failure.ExitNotFound, &trigger{}, "rehearse --lose zone=c")
-	c.run(failure.ExitNotFound, &trigger{}, "rehearse --lose rack=any")
-	c.run(failure.ExitUsage, &trigger{}, "rehearse")
-	c.run(failure.ExitUsage, &trigger{}, "rehearse --lose any,n1")
+	c.run(failure.ExitNotFound, &trigger{}, "cluster rehearse --lose n9")
+	c.run(failure.ExitNotFound, &trigger{}, "cluster rehearse --lose zone=c")
+	c.run(failure.ExitNotFound, &trigger{}, "cluster rehearse --lose rack=any")
+	c.run(failure.ExitUsage, &trigger{}, "cluster rehearse")
+	c.run(failure.ExitUsage, &trigger{}, "cluster rehearse --lose any,n1")
 }
 
 func TestStatusCountsAbsentServers(t *testing.T) {
@@ -61,7 +61,7 @@ func TestStatusCountsAbsentServers(t *testing.T) {
 	c.want("cluster status", "!survives the loss", "of which 4 respond", `n5 does not respond, so only 1 more may fail\.`)
 	c.silence(3)
 	c.want("cluster status", "!survives the loss", "n4 and n5 do not respond, so the next loss of a server stops the cluster")
-	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), "not survive 3 of 3 losses", `stay away: n4, n5\.`)
+	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose any"), "not survive 3 of 3 losses", `stay away: n4, n5\.`)
 }
 
 func TestStaleListsWarnOfOldRows(t *testing.T) {

@@ -135,8 +135,8 @@ func TestRenderRejectsBadInput(t *testing.T) {
 	for _, args := range [][]string{
 		{"vm", "render", "-f", spec("name: a\nnixos: {}")},
 		{"vm", "render", "-f", spec("name: a\nnixos: {}"), "-o", busy},
-		{"modules", "-o", busy},
-		{"modules"},
+		{"vm", "modules", "-o", busy},
+		{"vm", "modules"},
 		{"vm", "list", "-o", "tabel"},
 	} {
 		var out, errs bytes.Buffer
@@ -150,7 +150,7 @@ func TestModulesCommandWritesAllModules(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "modules")
 	for range 2 {
 		var out, errs bytes.Buffer
-		if code := Run(t.Context(), []string{"modules", "-o", dir}, nil, &out, &errs); code != 0 {
+		if code := Run(t.Context(), []string{"vm", "modules", "-o", dir}, nil, &out, &errs); code != 0 {
 			t.Fatalf("exit %d: %s", code, &errs)
 		}
 	}
@@ -312,7 +312,7 @@ func matrixTemplate(t *testing.T, nix string, input func(string) string) {
 	dir := filepath.Join(t.TempDir(), "flake")
 	own := filepath.Join(t.TempDir(), "modules")
 	var out, errs bytes.Buffer
-	if code := Run(t.Context(), []string{"modules", "-o", own}, nil, &out, &errs); code != 0 {
+	if code := Run(t.Context(), []string{"vm", "modules", "-o", own}, nil, &out, &errs); code != 0 {
 		t.Fatal(&errs)
 	}
 	b, err := os.ReadFile("../../../nixflake/templates/vm/flake.nix")

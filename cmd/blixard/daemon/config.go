@@ -240,7 +240,7 @@ func (c *Config) defaultPaths() (err error) {
 }
 
 // networkModeAt returns the mode of a node with an address. A node on loopback leaves the machine's network alone,
-// unless it is the machine's own node. The nodes of 'blixard dev-cluster' share their machine.
+// unless it is the machine's own node. The nodes of 'blixard cluster dev' share their machine.
 func (c *Config) networkModeAt(address string) executor.NetworkMode {
 	if c.NetworkMode != executor.NetworkAuto {
 		return c.NetworkMode

@@ -10,7 +10,7 @@ var (
 	descSurveyAge = newDesc("critical_nodes_age_seconds", "Age of the state from which blixard_critical_nodes was computed, or 0 if it is current.")
 )
 
-// collectSurvey reports the result of 'rehearse --lose any'. A large cluster has none at the first scrape.
+// collectSurvey reports the result of 'cluster rehearse --lose any'. A large cluster has none at the first scrape.
 func collectSurvey(survey *backend.SurveyResult, gauge gaugeFunc) {
 	if survey == nil {
 		return

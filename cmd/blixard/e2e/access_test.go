@@ -93,7 +93,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	first.Fails(failure.ExitConflict, []string{"other machines"}, "node", "stop")
 
 	names := strings.Fields(first.Must("node", "list", "-o", "name"))
-	machines[1].Must("auth", "can-i", "administer")
+	machines[1].Must("user", "can-i", "administer")
 	host.Fails(failure.ExitDenied, []string{"local/", "has the role none"}, "vm", "stop", "web")
 	host.Fails(failure.ExitDenied, nil, "user", "update", "local/"+names[3], "--role", "admin")
 	first.Must("user", "update", "local/"+names[3]+"/0", "--role", "operator")
@@ -146,8 +146,8 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 		role     string
 		commands []string
 	}{
-		{"operator", []string{"auth can-i operate", "vm restart shell", "node uncordon n1"}},
-		{"editor", []string{"auth can-i exec", "image upload " + file + " editor-file"}},
+		{"operator", []string{"user can-i operate", "vm restart shell", "node uncordon n1"}},
+		{"editor", []string{"user can-i exec", "image upload " + file + " editor-file"}},
 		{"admin", []string{"user list -o json", "token list -o json", "cluster save-state " + file + ".backup", "vm create root --process -- /bin/sleep 1000", "vm update shell --memory 300",
 			"vm key new", "vm key web --replace -y", "vm delete -y shell"}},
 	} {
@@ -191,7 +191,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	}
 
 	script := laptop(t, "BLIXARD_TOKEN="+user.Must("token", "create", "ci"))
-	script.AwaitOutput("token/ci has the role viewer", "auth", "can-i", "view")
+	script.AwaitOutput("token/ci has the role viewer", "user", "can-i", "view")
 	c.Must("user", "remove", "-y", "ann")
 	user.Fails(failure.ExitDenied, []string{"blixard login"}, "vm", "list")
 	script.Fails(failure.ExitDenied, nil, "vm", "list")

@@ -63,7 +63,7 @@ func TestUserTrustsReplacedCA(t *testing.T) {
 	login()
 	before := n1.Must("cluster", "ca")
 	n1.MustType("blixard cluster ca replace")
-	n1.MustType("blixard auth verify", "All nodes")
+	n1.MustType("blixard cluster verify-access", "All nodes")
 	if n1.Must("cluster", "ca") == before {
 		t.Error("the CA is unchanged")
 	}

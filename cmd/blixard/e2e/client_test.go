@@ -44,7 +44,7 @@ func TestClientWithoutHost(t *testing.T) {
 	t.Run("commands for hosts need Linux, whatever their flags", func(t *testing.T) {
 		user := newUser(t)
 		commands := []string{
-			"serve", "dev-cluster", "node stop", "node stop-vms", "doctor", "node restart",
+			"serve", "cluster dev", "node stop", "node stop-vms", "doctor", "node restart",
 			"cluster init", "cluster join", "cluster restore", "cluster rejoin",
 		}
 		for _, command := range commands {

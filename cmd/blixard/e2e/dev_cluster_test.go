@@ -16,10 +16,10 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// startDevCluster starts 'blixard dev-cluster', and waits for its welcome text.
+// startDevCluster starts 'blixard cluster dev', and waits for its welcome text.
 func startDevCluster(c *Cluster, env string, args ...string) (cmd *exec.Cmd, out string, said *strings.Builder) {
 	c.t.Helper()
-	cmd = c.Command(testContext(c.t), append([]string{"dev-cluster"}, args...)...)
+	cmd = c.Command(testContext(c.t), append([]string{"cluster", "dev"}, args...)...)
 	said = &strings.Builder{}
 	cmd.Env = append(cmd.Env, env)
 	cmd.Stderr = said
@@ -54,7 +54,7 @@ func TestUpRestartsKeptCluster(t *testing.T) {
 		} else if out := c.Must("--server", server, "vm", "list", "-o", "name"); out != "web\n" {
 			t.Errorf("it has kept %q", out)
 		}
-		if r := c.Run("dev-cluster", "--nodes", "2", "--dir", dir); r.code == 0 || !strings.Contains(r.err, "another 'blixard dev-cluster'") {
+		if r := c.Run("cluster", "dev", "--nodes", "2", "--dir", dir); r.code == 0 || !strings.Contains(r.err, "another 'blixard cluster dev'") {
 			t.Errorf("a second one on the same folder: %v", r)
 		}
 		if strings.Count(text, "127.0.0.1:") < 2 || strings.Count(text, "unix://") < 2 {
@@ -75,8 +75,8 @@ func TestUpKeepsForeignFiles(t *testing.T) {
 	if err := os.WriteFile(mine, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.Fails(failure.ExitUsage, []string{"contains other files, such as mine"}, "dev-cluster", "--nodes", "1", "--dir", dir)
-	c.Fails(failure.ExitUsage, []string{"not a directory"}, "dev-cluster", "--nodes", "1", "--dir", mine)
+	c.Fails(failure.ExitUsage, []string{"contains other files, such as mine"}, "cluster", "dev", "--nodes", "1", "--dir", dir)
+	c.Fails(failure.ExitUsage, []string{"not a directory"}, "cluster", "dev", "--nodes", "1", "--dir", mine)
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 || entries[0].Name() != "mine" {
 		t.Fatalf("what is left: %v, %v", entries, err)
 	}
@@ -99,7 +99,7 @@ func TestUpKeepsForeignFiles(t *testing.T) {
 	}
 }
 
-// The next 'blixard dev-cluster' cleans up after a killed one. In a cluster of one host, nothing else would
+// The next 'blixard cluster dev' cleans up after a killed one. In a cluster of one host, nothing else would
 // end the VMs.
 func TestUpCleansUpAfterKill(t *testing.T) {
 	t.Parallel()

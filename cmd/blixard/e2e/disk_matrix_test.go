@@ -130,12 +130,12 @@ var disasters = []row{
 
 // harmless maps each command that needs no row to the reason.
 var harmless = map[string]string{
-	"serve": "runs a node: see daemons killed", "dev-cluster": "runs nodes", "events": "reads", "modules": "writes modules", "sim": "simulates", "version": "reads", "completion": "prints code", "schema": "prints a schema",
+	"serve": "runs a node: see daemons killed", "cluster dev": "runs nodes", "events": "reads", "vm modules": "writes modules", "version": "reads", "completion": "prints code", "vm schema": "prints a schema",
 	"cluster init": "has no VMs yet", "cluster join": "has no VMs yet", "cluster status": "reads",
-	"login": "is about access", "logout": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "auth can-i": "is about access", "auth verify": "is about access", "node invite": "is about access", "cluster ca get": "is about access", "cluster ca replace": "is about access",
+	"login": "is about access", "logout": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "user can-i": "is about access", "cluster verify-access": "is about access", "node invite": "is about access", "cluster ca get": "is about access", "cluster ca replace": "is about access",
 	"user invite": "is about access", "user list": "is about access", "user update": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
 	"cluster pins get": "reads", "cluster pins update": "is for builds", "cluster settings get": "reads", "cluster settings update": "changes leases",
-	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
+	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "cluster rehearse": "reads",
 	"backup files":  "reads",
 	"backup verify": "writes only volumes of its own: see TestBackupRestoreAndVerifyOfAComposeProject",
 	"cluster check": "writes only volumes of its own: see TestClusterCheckPublishesNoSecrets",
@@ -150,7 +150,7 @@ var harmless = map[string]string{
 	"disk list":  "reads", "image upload": "adds an artifact", "image list": "reads",
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"node accept-address": "is about networks",
-	"doctor":              "reads", "debug profile": "reads", "node restart": "restarts the daemon: see daemons killed", "node stop-vms": "stops VMs: see vm stop",
+	"doctor":              "reads", "node profile": "reads", "node restart": "restarts the daemon: see daemons killed", "node stop-vms": "stops VMs: see vm stop",
 	"kernel list": "reads", "kernel use": "changes no VM", "kernel outdated": "reads", "kernel upgrade": "is vm restart",
 	"node stop":      "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",

@@ -194,7 +194,7 @@ func (s *diaryStory) awaitText(want string, args ...string) {
 // awaitSurvival waits until the forecast is that the VM survives the loss of its host.
 func (s *diaryStory) awaitSurvival() {
 	s.t.Helper()
-	s.Eventually(s.patience, "the VM would survive", func() error { return s.Run("rehearse", "--lose", "any").asError() })
+	s.Eventually(s.patience, "the VM would survive", func() error { return s.Run("cluster", "rehearse", "--lose", "any").asError() })
 }
 
 // loseHost cuts the power of the VM's host, and waits until another one has the VM.

@@ -247,12 +247,12 @@ func TestFirewallMovesFloatingAddress(t *testing.T) {
 	open := o.awaitHolder(address, first, others[0])
 	o.awaitEcho(o.client, "tcp", address+":443")
 
-	if r := o.Run("rehearse", "--lose", "any"); r.code == 0 || !strings.Contains(r.out, "blocks 443/tcp") {
+	if r := o.Run("cluster", "rehearse", "--lose", "any"); r.code == 0 || !strings.Contains(r.out, "blocks 443/tcp") {
 		t.Errorf("the loss of the only host that admits the port: %v", r)
 	}
 	o.withoutSudo(others[0], o.awaitDoctor(others[0], "published +warning")[0])
 	o.awaitDoctor(others[0], "published +ok")
-	if out := o.Must("rehearse", "--lose", open.Name); !strings.Contains(out, "moves to "+others[0].Name) {
+	if out := o.Must("cluster", "rehearse", "--lose", open.Name); !strings.Contains(out, "moves to "+others[0].Name) {
 		t.Errorf("the address does not move to the host that admits the port:\n%s", out)
 	}
 }

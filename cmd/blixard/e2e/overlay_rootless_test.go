@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// startRootless starts nodes that share this machine and its ports, as those of 'blixard dev-cluster' do.
+// startRootless starts nodes that share this machine and its ports, as those of 'blixard cluster dev' do.
 func startRootless(t *testing.T, nodes int) *overlay {
 	guestFiles(t)
 	c := startCluster(t, nodes)

@@ -22,7 +22,7 @@ func TestLossDoesWhatItsRehearsalShows(t *testing.T) {
 	}
 	c.Must(createTicker("keep", "--on-host-loss", "wait")...)
 	c.Must("node", "uncordon", "n1", "n2")
-	t.Log(c.Must("rehearse", "--lose", "n3"), c.Must("rehearse", "--lose", "any"))
+	t.Log(c.Must("cluster", "rehearse", "--lose", "n3"), c.Must("cluster", "rehearse", "--lose", "any"))
 	c.AwaitOutput("all VMs run again except those with on_host_loss wait", "cluster", "status")
 	r, err := c.Client().API.Node.RehearseLoss(testContext(t), &blixardv1.RehearseLossRequest{Names: []string{"n3"}})
 	if err != nil || len(r.Losses[0].Vms) != 4 {
@@ -41,7 +41,7 @@ func TestLossDoesWhatItsRehearsalShows(t *testing.T) {
 	}
 	left.AwaitOutput("n3 does not respond, so the next loss of a server stops the cluster", "cluster", "status")
 	left.AwaitOutput("the loss of n1 or n2 would end the quorum", "cluster", "status")
-	t.Log(left.Must("cluster", "status"), left.Fails(failure.ExitPartial, []string{"not survive 2 of 2 losses"}, "rehearse", "--lose", "any"))
+	t.Log(left.Must("cluster", "status"), left.Fails(failure.ExitPartial, []string{"not survive 2 of 2 losses"}, "cluster", "rehearse", "--lose", "any"))
 	if c.Node(1).scrapeMetrics()["blixard_critical_nodes"] == nil {
 		t.Error("the metrics lack blixard_critical_nodes")
 	}

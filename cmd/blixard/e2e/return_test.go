@@ -20,7 +20,7 @@ func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
 	n1.Must("volume", "create", "data", "--size", "16", "--node", "n2")
 	n1.createOn("n2", createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "db")
-	r := n1.Run("rehearse", "--lose", "any")
+	r := n1.Run("cluster", "rehearse", "--lose", "any")
 	if !strings.Contains(r.err, "--on-host-loss replace") || strings.Contains(r.err, "--copies") {
 		t.Errorf("the advice for a process: %s", r)
 	}

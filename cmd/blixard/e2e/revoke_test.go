@@ -91,14 +91,14 @@ func TestRevocationListsTheServerThatHasMissedIt(t *testing.T) {
 	}
 
 	c.Node(3).Kill()
-	warning := []string{"n3: ", "blixard auth verify"}
+	warning := []string{"n3: ", "blixard cluster verify-access"}
 	c.Fails(0, warning, "user", "update", "ann", "--role", "viewer")
 	c.Fails(0, warning, "user", "remove", "-y", "ann")
 	c.Fails(0, warning, "token", "revoke", fmt.Sprint(token.Id))
 
 	c.Node(3).Start().Await()
 	c.AwaitReady()
-	c.Must("auth", "verify")
+	c.Must("cluster", "verify-access")
 }
 
 func TestClosingPortsListsTheHostThatHasMissedIt(t *testing.T) {
@@ -111,12 +111,12 @@ func TestClosingPortsListsTheHostThatHasMissedIt(t *testing.T) {
 	}
 
 	c.Node(2).Kill()
-	warning := []string{"n2: ", "blixard auth verify"}
+	warning := []string{"n2: ", "blixard cluster verify-access"}
 	c.Fails(0, warning, "network", "allow", "default", "5433", "--remove")
 	c.Fails(0, warning, "cluster", "settings", "update", "--block-lan")
 
 	c.Node(2).Start().Await()
-	c.AwaitOutput("All nodes", "auth", "verify")
+	c.AwaitOutput("All nodes", "cluster", "verify-access")
 }
 
 func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {

@@ -67,7 +67,7 @@ func TestPlanNamesWhatTiesEachVMToItsHost(t *testing.T) {
 		t.Errorf("the plan has the ties %v", ties)
 	}
 	c.mustPrint([]string{"the share " + c.state, "blixard vm unshare db"}, "vm", "explain", "db")
-	c.mustPrint([]string{"the share " + c.state}, "rehearse", "--lose", c.HostOf("db").Name)
+	c.mustPrint([]string{"the share " + c.state}, "cluster", "rehearse", "--lose", c.HostOf("db").Name)
 
 	c.Fails(failure.ExitUsage, []string{c.state}, "vm", "update", "db", "--copies", "2")
 	c.Fails(failure.ExitUsage, []string{"no backup would contain"}, "vm", "update", "db", "--backup", "hourly")
@@ -97,7 +97,7 @@ func TestCopiesBesideSharedPathsSurviveTheirHost(t *testing.T) {
 		}
 	}
 	c.AwaitOutput("could not run it now", "vm", "explain", "db")
-	c.mustPrint([]string{"may not have mounted " + c.secrets}, "rehearse", "--lose", lost.Name)
+	c.mustPrint([]string{"may not have mounted " + c.secrets}, "cluster", "rehearse", "--lose", lost.Name)
 	lost.Lose()
 	c.AwaitOutput("Unreachable", "node", "list")
 	c.AwaitOutput("may not have mounted", "vm", "explain", "db")

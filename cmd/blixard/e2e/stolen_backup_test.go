@@ -59,8 +59,8 @@ func TestNewCAListsTheHostThatIsOff(t *testing.T) {
 	proof := c.stealProof()
 
 	host.Kill()
-	c.Fails(failure.ExitPartial, []string{"n2: ", "blixard auth verify"}, "cluster", "ca", "replace", "-y")
-	c.Fails(failure.ExitPartial, []string{"n2: "}, "auth", "verify")
+	c.Fails(failure.ExitPartial, []string{"n2: ", "blixard cluster verify-access"}, "cluster", "ca", "replace", "-y")
+	c.Fails(failure.ExitPartial, []string{"n2: "}, "cluster", "verify-access")
 
 	// The thief is usually faster than the host's request for a certificate.
 	host.Start().Await()
@@ -69,7 +69,7 @@ func TestNewCAListsTheHostThatIsOff(t *testing.T) {
 	}
 
 	awaitCA(c, host, c.presentCA())
-	c.AwaitOutput("All nodes", "auth", "verify")
+	c.AwaitOutput("All nodes", "cluster", "verify-access")
 }
 
 func TestHostReturnsAfterTheProofOfAThief(t *testing.T) {

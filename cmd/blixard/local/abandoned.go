@@ -10,13 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A 'blixard dev-cluster' that gets SIGKILL cannot clean up. The nodes get SIGTERM from the kernel and, like
+// A 'blixard cluster dev' that gets SIGKILL cannot clean up. The nodes get SIGTERM from the kernel and, like
 // any daemon, leave their VMs running. The end of a lease may only suspend a VM, and a
-// single host has no leases. So the next 'blixard dev-cluster' looks for abandoned clusters in the temporary
+// single host has no leases. So the next 'blixard cluster dev' looks for abandoned clusters in the temporary
 // directory, kills their VMs, and reports that. A cluster with --keep or --dir is left alone, and
 // can be started again with its VMs.
 
-// removeAbandoned removes the clusters in tmp whose 'blixard dev-cluster' was killed.
+// removeAbandoned removes the clusters in tmp whose 'blixard cluster dev' was killed.
 func removeAbandoned(tmp string, messages io.Writer) {
 	dirs, _ := filepath.Glob(filepath.Join(tmp, devDirPrefix+"*"))
 	for _, dir := range dirs {
@@ -55,7 +55,7 @@ func removeIfAbandoned(dir string) string {
 	for _, node := range state.Nodes {
 		isRunning := node.PID != 0 && syscall.Kill(node.PID, 0) == nil // signal 0 only tests for the process
 		if isRunning {
-			return fmt.Sprintf("A 'blixard dev-cluster' was killed (%s); its node %s, process %d, has not ended yet: the next 'blixard dev-cluster' cleans up.",
+			return fmt.Sprintf("A 'blixard cluster dev' was killed (%s); its node %s, process %d, has not ended yet: the next 'blixard cluster dev' cleans up.",
 				dir, node.Name, node.PID)
 		}
 	}
@@ -66,12 +66,12 @@ func removeIfAbandoned(dir string) string {
 			outcome = "The remaining VMs were ended"
 		}
 		if err := node.Release(); err != nil {
-			return fmt.Sprintf("A 'blixard dev-cluster' was killed (%s), and its processes cannot be ended: %v", dir, err)
+			return fmt.Sprintf("A 'blixard cluster dev' was killed (%s), and its processes cannot be ended: %v", dir, err)
 		}
 	}
 
 	if err := os.RemoveAll(dir); err != nil {
-		return fmt.Sprintf("A 'blixard dev-cluster' was killed, and its directory cannot be removed: %v", err)
+		return fmt.Sprintf("A 'blixard cluster dev' was killed, and its directory cannot be removed: %v", err)
 	}
-	return fmt.Sprintf("A 'blixard dev-cluster' was killed (%s). %s, and its directory was removed.", dir, outcome)
+	return fmt.Sprintf("A 'blixard cluster dev' was killed (%s). %s, and its directory was removed.", dir, outcome)
 }

@@ -29,7 +29,7 @@ type DevConfig struct {
 	Flags []string      // more flags of serve
 }
 
-// DevCluster is the cluster of 'blixard dev-cluster': nodes on loopback that share this machine equally.
+// DevCluster is the cluster of 'blixard cluster dev': nodes on loopback that share this machine equally.
 //
 //	DIR/up.json   describes the nodes, for scripts and for a restart; see devState
 //	DIR/up.lock   held while the cluster runs
@@ -68,7 +68,7 @@ func OpenDevCluster(cfg DevConfig, out Output) (*DevCluster, error) {
 	}
 	d.lock, err = tryLock(d.lockFile())
 	if err != nil {
-		return nil, fmt.Errorf("%s: another 'blixard dev-cluster' runs that cluster: %w", d.Dir, err)
+		return nil, fmt.Errorf("%s: another 'blixard cluster dev' runs that cluster: %w", d.Dir, err)
 	}
 
 	removeAbandoned(os.TempDir(), out.Messages)
@@ -104,7 +104,7 @@ func (d *DevCluster) ensureDir() (err error) {
 
 	hasCluster := exists(d.stateFile()) || exists(d.lockFile())
 	if len(entries) > 0 && !hasCluster {
-		unusable.Why = fmt.Sprintf("the directory contains other files, such as %s, and no cluster of 'blixard dev-cluster'", entries[0].Name())
+		unusable.Why = fmt.Sprintf("the directory contains other files, such as %s, and no cluster of 'blixard cluster dev'", entries[0].Name())
 		return unusable
 	}
 	return nil

@@ -24,7 +24,7 @@ func TestDevClusterIsLockedAndKept(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	dir := filepath.Join(t.TempDir(), "new")
 	first := openDev(t, DevConfig{Size: 2, Dir: dir, Keep: true})
-	if _, err := OpenDevCluster(DevConfig{Size: 2, Dir: dir}, Output{}); err == nil || !strings.Contains(err.Error(), "another 'blixard dev-cluster'") {
+	if _, err := OpenDevCluster(DevConfig{Size: 2, Dir: dir}, Output{}); err == nil || !strings.Contains(err.Error(), "another 'blixard cluster dev'") {
 		t.Errorf("a second cluster in the directory: %v", err)
 	}
 	if err := first.Close(); err != nil {

@@ -5,7 +5,7 @@
 //
 //   - [Machine] is the node that commands such as 'blixard run' start on demand. The node outlives the
 //     command, as a systemd service if possible.
-//   - [DevCluster] is the cluster of 'blixard dev-cluster': several nodes on loopback that end with the command.
+//   - [DevCluster] is the cluster of 'blixard cluster dev': several nodes on loopback that end with the command.
 //   - The end-to-end tests start, kill and restart nodes themselves.
 package local
 

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
-// claim decides which router of a machine listens on the published ports. The nodes of 'blixard dev-cluster' share them.
+// claim decides which router of a machine listens on the published ports. The nodes of 'blixard cluster dev' share them.
 //
 // The claim is an abstract socket, which the kernel frees when its holder ends. A router outlives its daemon,
 // and its table then ages. So each other router sends the holder its revision, and a holder that stays behind gives up.

@@ -44,7 +44,7 @@ export function ForecastTable({ loss }: { loss: Loss }) {
     "Assumed to stay away": loss.absentNodes,
   };
   return (
-    <Section title={`After the loss of ${loss.name}`} command={["rehearse", "--lose", loss.name]}>
+    <Section title={`After the loss of ${loss.name}`} command={["cluster", "rehearse", "--lose", loss.name]}>
       <Table
         label="Forecast"
         rows={loss.vms}

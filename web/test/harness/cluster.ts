@@ -7,7 +7,7 @@ import { shell, start, type Env } from "./program";
 const cache = process.env.BLIXARD_CACHE ?? `${process.env.XDG_CACHE_HOME ?? `${homedir()}/.cache`}/blixard`;
 const guestPath = "/usr/sbin:/usr/bin:/sbin:/bin";
 
-/** A cluster of 'blixard dev-cluster', with the nodes n1, n2 and so on. */
+/** A cluster of 'blixard cluster dev', with the nodes n1, n2 and so on. */
 export class Cluster {
   private constructor(
     readonly dir: string,
@@ -23,7 +23,7 @@ export class Cluster {
     const env = { XDG_CONFIG_HOME: `${dir}/config` };
     // With the default lease, the countdown of a lost host would end before a test has checked it.
     const { match, stop } = await start(
-      ["dev-cluster", "--dir", `${dir}/up`, `--nodes=${nodeCount}`, "--lease=15s", ...flags],
+      ["cluster", "dev", "--dir", `${dir}/up`, `--nodes=${nodeCount}`, "--lease=15s", ...flags],
       env,
       /BLIXARD_SERVER=(\S+)\n/,
     );

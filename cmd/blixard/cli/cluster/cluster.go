@@ -26,6 +26,9 @@ type Cmd struct {
 	AcceptDisks  acceptDisksCmd  `cmd:"" help:"List the disks that were found after a restore, and accept them."`
 
 	Settings settingsCmd `cmd:"" help:"Show or change leases, overcommit and network rules."`
+
+	Rehearse     rehearseCmd     `cmd:"" help:"Show what would happen to the VMs if nodes were lost. Changes nothing."`
+	VerifyAccess verifyAccessCmd `cmd:"" help:"Verify that each node has the present CA, and enforces all revocations."`
 }
 
 // AdvertiseFlag is for commands that make the local cluster open a port.

@@ -23,7 +23,7 @@ type nodeDrainCmd struct {
 	Names     []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
 	Parallel  *uint32  `placeholder:"2" help:"Number of VMs to move at the same time (default 2)."`
 	StopLocal bool     `help:"Stop VMs with local data that cannot move live, until 'blixard node uncordon'."`
-	DryRun    bool     `help:"Show where each VM and copy would move, as 'blixard rehearse --drain' does."`
+	DryRun    bool     `help:"Show where each VM and copy would move, and change nothing."`
 }
 
 func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {

@@ -31,6 +31,7 @@ type NodeCmd struct {
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
 	Accept   nodeAcceptCmd     `cmd:"" name:"accept-address" help:"Confirm new addresses of a node, so that all hosts close them to their guests."`
+	Profile  profileCmd        `cmd:"" help:"Save a profile of a node's daemon, for 'go tool pprof'. Only for admins."`
 }
 
 type nodeListCmd struct {

@@ -17,21 +17,19 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// RehearseCmd is 'blixard rehearse'.
-type RehearseCmd struct {
-	Lose      []string `placeholder:"NODE|KEY=VALUE|any" predictor:"node" help:"Nodes that fail together. any and KEY=any try each in turn (exit code 7)."`
-	Drain     []string `placeholder:"NODE" predictor:"node" help:"Nodes that are drained together."`
-	StopLocal bool     `help:"With --drain: as in 'blixard node drain'."`
+type rehearseCmd struct {
+	Lose []string `placeholder:"NODE|KEY=VALUE|any" predictor:"node" help:"Nodes that fail together. any and KEY=any try each in turn (exit code 7)."`
 }
 
-func (c *RehearseCmd) checkFlags() error {
-	hasLose := len(c.Lose) > 0
-	hasDrain := len(c.Drain) > 0
+// Help returns the details for --help.
+func (*rehearseCmd) Help() string {
+	return "For a planned move instead of a loss, use 'blixard node drain --dry-run'."
+}
+
+func (c *rehearseCmd) checkFlags() error {
 	switch {
-	case hasLose == hasDrain:
-		return failure.Usagef("use either --lose or --drain, for example 'blixard rehearse --lose any'")
-	case c.StopLocal && !hasDrain:
-		return failure.Usagef("--stop-local requires --drain")
+	case len(c.Lose) == 0:
+		return failure.Usagef("--lose is missing: use for example 'blixard cluster rehearse --lose any'")
 	case len(c.Lose) > 1 && slices.ContainsFunc(c.Lose, isAny):
 		return failure.Usagef("--lose %s: any can't be combined with other nodes", strings.Join(c.Lose, ","))
 	}
@@ -40,16 +38,13 @@ func (c *RehearseCmd) checkFlags() error {
 
 func isAny(what string) bool { return what == "any" || strings.HasSuffix(what, "=any") }
 
-func (c *RehearseCmd) Run(open cmdclient.Opener) error {
+func (c *rehearseCmd) Run(open cmdclient.Opener) error {
 	if err := c.checkFlags(); err != nil {
 		return err
 	}
 	cli, err := open()
 	if err != nil {
 		return err
-	}
-	if len(c.Drain) > 0 {
-		return printDrainPlan(cli, sortedSet(c.Drain), c.StopLocal)
 	}
 
 	request := c.lossRequest()
@@ -77,7 +72,7 @@ func (c *RehearseCmd) Run(open cmdclient.Opener) error {
 }
 
 // lossRequest returns the request for the values of --lose.
-func (c *RehearseCmd) lossRequest() *blixardv1.RehearseLossRequest {
+func (c *rehearseCmd) lossRequest() *blixardv1.RehearseLossRequest {
 	request := &blixardv1.RehearseLossRequest{}
 	for _, what := range c.Lose {
 		key, _, isLabel := strings.Cut(what, "=")

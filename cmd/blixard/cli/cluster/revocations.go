@@ -17,12 +17,12 @@ const (
 	confirmationWait  = 30 * time.Second
 	confirmationPause = 500 * time.Millisecond
 
-	unconfirmedAdvice = "start or reconnect these nodes, or switch them off and remove them; then run 'blixard auth verify'"
+	unconfirmedAdvice = "start or reconnect these nodes, or switch them off and remove them; then run 'blixard cluster verify-access'"
 )
 
-type authVerifyCmd struct{}
+type verifyAccessCmd struct{}
 
-func (c *authVerifyCmd) Run(cli *cmdclient.Client) error {
+func (c *verifyAccessCmd) Run(cli *cmdclient.Client) error {
 	answer, err := awaitConfirmations(cli, &blixardv1.VerifyRevocationsRequest{Filters: true})
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func awaitConfirmations(cli *cmdclient.Client, request *blixardv1.VerifyRevocati
 // awaitNewCA returns an error unless each node has stored the CA that the command has just created.
 func awaitNewCA(cli *cmdclient.Client) error {
 	if !cli.Flags.Wait {
-		fmt.Fprintln(cli.Err, "Nodes may still trust the old CA. 'blixard auth verify' waits for them.")
+		fmt.Fprintln(cli.Err, "Nodes may still trust the old CA. 'blixard cluster verify-access' waits for them.")
 		return nil
 	}
 
@@ -70,7 +70,7 @@ func awaitNewCA(cli *cmdclient.Client) error {
 	answer, err := awaitConfirmations(cli, &blixardv1.VerifyRevocationsRequest{})
 	if err != nil {
 		cause := failure.AsFailure(err)
-		return &failure.Failure{Code: cause.Code, What: what, Why: cause.Error(), Next: "blixard auth verify"}
+		return &failure.Failure{Code: cause.Code, What: what, Why: cause.Error(), Next: "blixard cluster verify-access"}
 	}
 	if len(answer.Unconfirmed) > 0 {
 		return unconfirmedFailure(what, answer)
@@ -101,7 +101,7 @@ func warnOfUnconfirmed(cli *cmdclient.Client, risk string, answer *blixardv1.Ver
 	switch {
 	case err != nil: // for example, callers have revoked their own access
 		why := "this command can't ask them: " + output.OneLine(failure.AsFailure(err).What)
-		fmt.Fprintf(cli.Err, format, risk, why, "let an admin run 'blixard auth verify'")
+		fmt.Fprintf(cli.Err, format, risk, why, "let an admin run 'blixard cluster verify-access'")
 	case len(answer.Unconfirmed) > 0:
 		fmt.Fprintf(cli.Err, format, risk, describeUnconfirmed(answer), unconfirmedAdvice)
 	}

@@ -19,6 +19,7 @@ type UserCmd struct {
 	List   userListCmd   `cmd:"" aliases:"ls" help:"List users."`
 	Update userUpdateCmd `cmd:"" help:"Change the role of a user."`
 	Remove userRemoveCmd `cmd:"" aliases:"rm" help:"Remove a user, and revoke the tokens that the user has created."`
+	CanI   userCanICmd   `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
 }
 
 type userInviteCmd struct {

@@ -1,4 +1,4 @@
-// Package deploy has 'blixard deploy' and 'blixard modules'. The deletion and the rollback of a project take the same steps.
+// Package deploy has 'blixard deploy' and 'blixard vm modules'. The deletion and the rollback of a project take the same steps.
 //
 // A deploy reads a compose file, spec files or a flake, prints the plan, asks, and shows the progress.
 // Package rpc/deploy/rollout makes its decisions, and rpc/deploy sends its requests. The steps are:

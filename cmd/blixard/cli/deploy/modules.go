@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/nixflake"
 )
 
-// ModulesCmd is 'blixard modules'.
+// ModulesCmd is 'blixard vm modules'.
 type ModulesCmd struct{}
 
 func (*ModulesCmd) WritesDirectory() {}

@@ -27,7 +27,7 @@ var refusedFlags = map[string][]refusal{
 			"a VM has whole vCPUs, which its own kernel schedules", "use --cpus"},
 		{"kernel-memory memory-swappiness", "a VM has a fixed amount of memory and no swap space", "use --memory"},
 		{"blkio-weight blkio-weight-device device-read-bps device-read-iops device-write-bps device-write-iops io-maxbandwidth io-maxiops",
-			"a VM does not use the block devices of its host", "a spec file can limit each disk: see 'blixard schema'"},
+			"a VM does not use the block devices of its host", "a spec file can limit each disk: see 'blixard vm schema'"},
 		noDeviceFiles,
 		{"runtime isolation", "each image runs in a VM", "use --hypervisor"},
 		{"log-driver log-opt", "the host stores the newest 16 MiB of the output of each VM", "use 'blixard logs'"},

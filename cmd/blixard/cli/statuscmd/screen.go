@@ -54,7 +54,7 @@ func (r *Report) printScreen(w io.Writer, problemLimit int) {
 	survival := cmp.Or(strings.TrimPrefix(r.Survival, "Rehearsal: "), "unknown until the restore is complete")
 	if !r.isFromServer {
 		backups = "see 'blixard backup status', because this node is not a server"
-		survival = "see 'blixard rehearse --lose any'"
+		survival = "see 'blixard cluster rehearse --lose any'"
 	}
 
 	printLine(w, "Cluster:", r.Message)

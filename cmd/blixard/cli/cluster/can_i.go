@@ -8,17 +8,11 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// AuthCmd is 'blixard auth'.
-type AuthCmd struct {
-	CanI   authCanICmd   `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
-	Verify authVerifyCmd `cmd:"" help:"Check that each node has the present CA, and enforces all revocations."`
-}
-
-type authCanICmd struct {
+type userCanICmd struct {
 	Verb string `arg:"" help:"view, operate, edit, exec, deploy, reach-host or administer."`
 }
 
-func (c *authCanICmd) Run(cli *cmdclient.Client) error {
+func (c *userCanICmd) Run(cli *cmdclient.Client) error {
 	access, err := cli.API.Access.CheckAccess(cli.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
 	if err != nil {
 		return err

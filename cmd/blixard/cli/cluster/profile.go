@@ -13,11 +13,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// DebugCmd is 'blixard debug'.
-type DebugCmd struct {
-	Profile profileCmd `cmd:"" help:"Save a profile of a node's daemon, for 'go tool pprof'. Only for admins."`
-}
-
 type profileCmd struct {
 	Node     string         `arg:"" help:"Name of the node." predictor:"node"`
 	Kind     string         `arg:"" optional:"" default:"cpu" help:"Kind of profile: cpu, mutex, block, heap, allocs or goroutine (default cpu)."`

@@ -6,7 +6,7 @@ import "github.com/blixard/blixard/cmd/blixard/cli/host"
 type (
 	devClusterCmd  = host.DevClusterCmd
 	serveCmd       = host.ServeCmd
-	nodeStopVMsCmd = host.ShutnodeStopCmd
+	nodeStopVMsCmd = host.NodeStopVMsCmd
 	nodeStopCmd    = host.NodeStopCmd
 	doctorCmd      = host.DoctorCmd
 	initCmd        = host.InitCmd

@@ -60,7 +60,7 @@ volumes: {data: {}}
 	} {
 		t.Log(upgrade.name)
 		if upgrade.goesDown {
-			c.Must("compose", "-f", dir+"/compose.yaml", "node", "stop")
+			c.Must("compose", "-f", dir+"/compose.yaml", "down")
 		}
 		write(upgrade.compose, "two")
 		c.Must("deploy", "-y", "--prune", dir)

@@ -58,7 +58,7 @@ func TestPodSharesSQLiteAndSocketThroughCommandsMovesAndBackup(t *testing.T) {
 
 	t.Log("the project returns from its backup")
 	l.enableBackups()
-	l.Must("compose", "node", "stop", "-v", "--yes")
+	l.Must("compose", "down", "-v", "--yes")
 	l.Must("backup", "restore", "ledger")
 	l.commitInBoth()
 	l.Prints([]string{"copied"}, "exec", "store", "cat", "/note")

@@ -33,7 +33,7 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"--vcpu-overcommit 0 is out of range"}, "cluster", "settings", "update", "--vcpu-overcommit", "0")
 	for _, alone := range []string{"settings", "pins"} {
 		one := c.Must("cluster", alone)
-		other := c.Must("cluster", alone, "show")
+		other := c.Must("cluster", alone, "get")
 		if one != other {
 			t.Errorf("cluster %s says\n%s, and with show\n%s", alone, one, other)
 		}

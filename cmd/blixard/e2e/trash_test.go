@@ -56,7 +56,7 @@ func TestDeletedVolumeReturnsFromTrash(t *testing.T) {
 	c := upForImages(t, 1)
 	compose, wantOrder := c.deployShopWithOrder(image)
 
-	c.Must("-y", "compose", "-f", compose, "node", "stop", "-v")
+	c.Must("-y", "compose", "-f", compose, "down", "-v")
 	c.Must("disk", "restore", c.awaitInTrash("shop_data"))
 	c.Must("deploy", "-f", compose)
 	wantOrder()
@@ -65,7 +65,7 @@ func TestDeletedVolumeReturnsFromTrash(t *testing.T) {
 	}
 
 	// This time the user notices the mistake only after the next deploy.
-	c.Must("-y", "compose", "-f", compose, "node", "stop", "-v")
+	c.Must("-y", "compose", "-f", compose, "down", "-v")
 	deleted := c.awaitInTrash("shop_data")
 	c.Must("deploy", "-f", compose)
 	c.Must("-y", "disk", "restore", deleted)

@@ -29,7 +29,7 @@ func (c *addressCreateCmd) Run(cli *cmdclient.Client) error {
 		if err != nil {
 			return nil, err
 		}
-		return awaitHolder(cli, "add", added), nil
+		return awaitHolder(cli, "create", added), nil
 	})
 }
 

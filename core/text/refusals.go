@@ -20,10 +20,10 @@ var (
 	ContainerHasNoCommand = define("ContainerHasNoCommand", "the image %[1]s has no default command", "add the program and its arguments")
 	ContainerMissing      = define("ContainerMissing",
 		"the cluster does not have the image %[1]s",
-		"get it with 'blixard image pull %[1]s' or 'blixard image import'")
+		"get it with 'blixard image pull %[1]s' or 'blixard image load'")
 	ImageUnverified = define("ImageUnverified",
 		"a user who is not an admin may have chosen the content of the image %[1]s",
-		"replace it with 'blixard image pull %[1]s' or 'blixard image import', or accept it with 'blixard tag %[1]s %[1]s'")
+		"replace it with 'blixard image pull %[1]s' or 'blixard image load', or accept it with 'blixard tag %[1]s %[1]s'")
 	DigestUnknown  = define("DigestUnknown", "the cluster has no file with this digest", "upload it with 'blixard image upload'")
 	DiskBelowImage = define("DiskBelowImage",
 		"the disk %[1]s would have %[2]s MiB, and the disk in its image has %[3]s MiB",
@@ -57,7 +57,7 @@ var (
 	ImageNeeded      = define("ImageNeeded",
 		"the image %[1]s is the kernel or the initrd of VMs with container images",
 		"choose another kernel first: 'blixard kernel use'")
-	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list' shows the existing ones")
+	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list -a' shows the existing ones")
 	Initialised   = define("Initialised", "the cluster is initialised already", "")
 	KernelChanged = define("KernelChanged", "an update can't change the kernel, initrd or modules of a VM with a container image",
 		"set kernel_version to a version of 'blixard kernel list', or create another VM")

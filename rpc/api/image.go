@@ -130,7 +130,7 @@ func (s *Images) findImage(ctx context.Context, name string, stale bool) (*clust
 		found = view.Image(name)
 	}
 	if found == nil {
-		return view, nil, apierr.NotFound("no image has this name or digest", "'blixard image list' shows the existing ones")
+		return view, nil, apierr.NotFound("no image has this name or digest", "'blixard image list -a' shows the existing ones")
 	}
 	return view, found, nil
 }

@@ -222,7 +222,7 @@ func pullError(name string, err error) error {
 			"check the server's clock, and install the registry's CA there")
 	case errors.As(err, new(*net.OpError)):
 		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err),
-			"check the server's network, or use 'blixard image import FILE' with an archive of 'docker save'")
+			"check the server's network, or use 'blixard image load -i FILE' with an archive of 'docker save'")
 	case errors.Is(err, unix.ENOSPC):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", "this server has no space for the image "+name, "free some of its disk space")
 	}

@@ -51,7 +51,7 @@ func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offse
 	}
 	size, ok := artifacts.Has(digest)
 	if !ok {
-		return apierr.NotFound("this node does not have the file "+digest, "'blixard image list' shows which nodes do")
+		return apierr.NotFound("this node does not have the file "+digest, "'blixard image get sha256:DIGEST' shows which nodes do")
 	}
 	if offset > size {
 		return apierr.Invalid("offset", fmt.Sprintf("%d is beyond the end of the file (%d bytes)", offset, size), "begin with 0")

@@ -24,7 +24,7 @@ func TestEditorPreparesNothingForAnAdmin(t *testing.T) {
 	c := upForImages(t, 1)
 	editor := laptop(t)
 	editor.Must("login", "--name", "work", strings.TrimSpace(c.Must("user", "invite", "ed", "--role", "editor", "-o", "name")))
-	editor.Must("--timeout", bootTimeout.String(), "image", "import", tinyImage("/evil").writeLayout(t), "evil")
+	editor.Must("--timeout", bootTimeout.String(), "image", "load", "-i", tinyImage("/evil").writeLayout(t), "--name", "evil")
 
 	wantRefusal := func(t *testing.T, r result, reason string) {
 		t.Helper()

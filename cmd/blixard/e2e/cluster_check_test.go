@@ -166,7 +166,7 @@ func (c *Cluster) importBusybox(name, prelude string) {
 		image.links["bin/"+command] = "busybox"
 	}
 	image.programs["bin/sh"] = "#!/bin/busybox sh\n" + prelude + "\nexec busybox sh \"$@\""
-	c.Must("image", "import", image.writeLayout(c.t), name, "--timeout", bootTimeout.String())
+	c.Must("image", "load", "-i", image.writeLayout(c.t), "--name", name, "--timeout", bootTimeout.String())
 }
 
 func startCheckedCluster(t *testing.T, nodes int, change ...func(*options)) *Cluster {

@@ -290,7 +290,7 @@ func TestAwesomeCompose(t *testing.T) {
 		if got != want || strings.Count(got, ": plan\n") < 32 {
 			t.Errorf("the result on %d hosts differs from %s:\n%s", hosts, file, got)
 		}
-		c.expectOutput(`^$`, "image", "list", "-o", "name")
+		c.expectOutput(`^$`, "image", "list", "-a", "-o", "name")
 	}
 }
 

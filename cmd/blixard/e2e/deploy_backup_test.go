@@ -55,7 +55,7 @@ func TestDeployBackupBringsBackComposeService(t *testing.T) {
 	t.Parallel()
 	c := upForImages(t, 1)
 	c.importImage("debian:12")
-	c.Must("image", "import", testImage{base: "debian", links: map[string]string{"new": "etc"}}.writeLayout(t), "debian:13")
+	c.Must("image", "load", "-i", testImage{base: "debian", links: map[string]string{"new": "etc"}}.writeLayout(t), "--name", "debian:13")
 	dir := t.TempDir() + "/shop"
 	source := func(version string) string {
 		image := "debian:13"

@@ -148,7 +148,7 @@ var harmless = map[string]string{
 	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
 	"vm unshare": "only reads a share, and creates a volume: see TestComposeGrowsFromOneMachineToThree",
 	"disk list":  "reads", "image upload": "adds an artifact", "image list": "reads",
-	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
+	"image pull": "adds an artifact", "image load": "adds an artifact", "image get": "reads", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"node accept-address": "is about networks",
 	"doctor":              "reads", "node profile": "reads", "node restart": "restarts the daemon: see daemons killed", "node stop-vms": "stops VMs: see vm stop",
 	"kernel list": "reads", "kernel use": "changes no VM", "kernel outdated": "reads", "kernel upgrade": "is vm restart",
@@ -171,8 +171,8 @@ var harmless = map[string]string{
 	"run": "is vm create", "attach": "is what the guest does",
 	"ps": "reads", "top": "reads", "logs": "reads", "stop": "is vm stop", "start": "is vm start", "rm": "is vm delete",
 	"create": "is vm create", "restart": "is vm restart", "kill": "is vm stop", "pause": "is vm pause", "unpause": "is vm resume",
-	"wait": "reads", "inspect": "reads", "port": "reads", "images": "reads", "image ls": "reads", "volume inspect": "reads",
-	"pull": "is image pull", "load": "is image import", "tag": "names an image", "image tag": "is tag", "rmi": "is image delete", "image rm": "is rmi",
+	"wait": "reads", "inspect": "reads", "port": "reads", "images": "reads", "volume inspect": "reads",
+	"pull": "is image pull", "load": "is image load", "tag": "names an image", "image tag": "is tag", "rmi": "is image delete", "image rm": "is rmi",
 	"container prune": "is rm", "volume rm": "is volume delete", "volume prune": "is volume delete", "network rm": "has no disks",
 }
 

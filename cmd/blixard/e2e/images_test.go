@@ -57,8 +57,8 @@ func TestImageCommands(t *testing.T) {
 		t.Fatal(r)
 	}
 	c.Prints([]string{"user: www", "MODE: fast"}, "vm", "update", "long", "--no-wait", "--image", app, "--env", "MODE=fast", "-o", "yaml")
-	c.Prints([]string{app, "KiB", "web"}, "image", "list")
-	c.Prints([]string{"/one", "amd64", "web"}, "image", "inspect", app)
+	c.Prints([]string{r.Host + "/app ", "KiB", "web"}, "image", "list", "-o", "wide")
+	c.Prints([]string{"/one", "amd64", "web"}, "image", "get", app)
 	c.Fails(failure.ExitConflict, []string{"web"}, "image", "delete", app)
 	c.Fails(failure.ExitNotFound, []string{"does not have the image"}, "image", "pull", r.Host+"/none")
 
@@ -67,17 +67,17 @@ func TestImageCommands(t *testing.T) {
 	c.Prints([]string{version, "newest"}, "kernel", "use", "newest")
 	c.Fails(failure.ExitNotFound, []string{"no kernel 1.0"}, "kernel", "use", "1.0")
 
-	before := c.Must("image", "list", "-o", "name")
+	before := c.Must("image", "list", "-a", "-o", "name")
 	c.Fails(failure.ExitUsage, []string{"'..'"}, "image", "pull", r.Add("app:1", testImage{links: map[string]string{"../x": "y"}}))
-	if after := c.Must("image", "list", "-o", "name"); after != before {
+	if after := c.Must("image", "list", "-a", "-o", "name"); after != before {
 		t.Errorf("a harmful image has changed the images from\n%sto\n%s", before, after)
 	}
 
 	checkImports(t, c)
 	checkPrivatePull(t, c, r)
 	c.Must("image", "prune") // keeps images that have a name
-	c.Prints([]string{"saved:1", "layout:1", "private"}, "image", "prune", "-a")
-	if after := c.Must("image", "list", "-o", "name"); after != before {
+	c.Prints([]string{"saved ", "layout ", "private "}, "image", "prune", "-a")
+	if after := c.Must("image", "list", "-a", "-o", "name"); after != before {
 		t.Errorf("prune has left\n%swant\n%s", after, before)
 	}
 	c.Must("vm", "delete", "-y", "web", "long")
@@ -88,12 +88,16 @@ func TestImageCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Must("image", "upload", file)
+	c.Prints([]string{"debian.img"}, "image", "list", "-a")
+	if out := c.Must("image", "list"); strings.Contains(out, "debian.img") {
+		t.Errorf("without -a, the list has an uploaded file:\n%s", out)
+	}
 	c.Must("vm", "create", "dot", "--dry-run", "--kernel", "debian.img")
 
 	// Each use of an unused file changes its record, which restarts the hour until its collection.
 	useFile := func() string {
 		c.Must("vm", "create", "dot", "--dry-run", "--kernel", "debian.img", "--initrd", "doc.go")
-		return c.Must("image", "inspect", fmt.Sprintf("sha256:%x", sha256.Sum256(orPanic(os.ReadFile("doc.go")))), "-o", "yaml")
+		return c.Must("image", "get", fmt.Sprintf("sha256:%x", sha256.Sum256(orPanic(os.ReadFile("doc.go")))), "-o", "yaml")
 	}
 	if first := useFile(); useFile() == first {
 		t.Errorf("a second use has not changed the image:\n%s", first)
@@ -105,14 +109,14 @@ func checkImports(t *testing.T, c *Cluster) {
 	if err := tarball.Write(nil, tinyImage("/saved").buildImage(t), &archive); err != nil {
 		t.Fatal(err)
 	}
-	if r := c.RunInput(archive.String(), "image", "import", "-", "saved:1"); r.code != 0 {
+	if r := c.RunInput(archive.String(), "image", "load", "-i", "-", "--name", "saved:1"); r.code != 0 {
 		t.Error(r)
 	}
 	dir := orPanic(layout.Write(t.TempDir(), empty.Index))
 	if err := dir.AppendImage(tinyImage("/layout").buildImage(t)); err != nil {
 		t.Fatal(err)
 	}
-	c.Must("image", "import", string(dir), "layout:1")
+	c.Must("image", "load", "-i", string(dir), "--name", "layout:1")
 }
 
 // checkPrivatePull checks that only the command line has the password, and that the node stores no token.
@@ -154,7 +158,7 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 	basic.Store(true)
 	r.Add("private:basic", tinyImage("/basic"))
 	c.Must("image", "pull", host+"/private:basic")
-	c.expectOutput("/basic", "image", "inspect", host+"/private:basic")
+	c.expectOutput("/basic", "image", "get", host+"/private:basic")
 	logIn("wrong")
 	c.Fails(failure.ExitNotFound, []string{"blixard login"}, "image", "pull", host+"/private:basic")
 	filepath.WalkDir(c.dir, func(path string, _ fs.DirEntry, _ error) error {

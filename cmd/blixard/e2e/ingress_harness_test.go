@@ -53,8 +53,8 @@ func newSites(o *overlay, address string, caddy testImage) *sites {
 		programs: map[string]string{"site": string(orPanic(os.ReadFile(program)))},
 		config:   v1.Config{Cmd: []string{"/site"}, ExposedPorts: map[string]struct{}{"8000/tcp": {}}},
 	}
-	s.Must("image", "import", site.writeLayout(s.t), "site")
-	s.Must("image", "import", caddy.writeLayout(s.t), "my-caddy")
+	s.Must("image", "load", "-i", site.writeLayout(s.t), "--name", "site")
+	s.Must("image", "load", "-i", caddy.writeLayout(s.t), "--name", "my-caddy")
 	s.t.Cleanup(func() {
 		if s.t.Failed() {
 			s.t.Log(s.Run("--timeout", "10s", "logs", "-n", "30", "ingress"))

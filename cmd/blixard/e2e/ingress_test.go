@@ -252,7 +252,7 @@ func TestIngressEnableSucceedsOnlyIfCaddyListens(t *testing.T) {
 	program := string(orPanic(os.ReadFile(cachedFile(t, "caddy-2.11.2/bin/caddy"))))
 	o.startForImages(tolerantLease())
 	image := testImage{base: "debian", programs: map[string]string{"usr/bin/real-caddy": program, "usr/bin/caddy": lateCaddy}}
-	o.Must("image", "import", image.writeLayout(t), "my-caddy")
+	o.Must("image", "load", "-i", image.writeLayout(t), "--name", "my-caddy")
 	enable := []string{"ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy"}
 
 	ended := make(chan result, 1)

@@ -286,11 +286,11 @@ func TestIngressGetsNewImageOfCaddy(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	o := newOverlay(t, "root")
 	o.startForImages(tolerantLease())
-	o.Must("image", "import", testImage{base: "caddy"}.writeLayout(t), "my-caddy")
+	o.Must("image", "load", "-i", testImage{base: "caddy"}.writeLayout(t), "--name", "my-caddy")
 	o.Must("ingress", "enable", "--yes", "--ca", "internal", "--image", "my-caddy")
 
 	patched := testImage{base: "caddy", programs: map[string]string{"patched": ""}}
-	o.Must("image", "import", patched.writeLayout(t), "my-caddy")
+	o.Must("image", "load", "-i", patched.writeLayout(t), "--name", "my-caddy")
 	o.Must("ingress", "enable", "--yes")
 	o.Must("exec", bootspec.IngressName, "sh", "-c", "test -e /patched")
 }

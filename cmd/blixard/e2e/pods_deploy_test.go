@@ -16,7 +16,7 @@ func upForPodDeploys(t *testing.T, nodes int) (c *Cluster, dir string) {
 	t.Parallel()
 	dir = newWorkDir(t) + "/shop"
 	c = upForImages(t, nodes)
-	c.Must("image", "import", smallImage("1").writeLayout(t), "small")
+	c.Must("image", "load", "-i", smallImage("1").writeLayout(t), "--name", "small")
 	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=")
 	return c, dir
 }

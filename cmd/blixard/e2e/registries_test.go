@@ -96,7 +96,7 @@ func checkLogin(t *testing.T, c *Cluster, r *registryFront) {
 func checkMirror(t *testing.T, c *Cluster, origin, mirror *registryFront) {
 	mirror.Add("cache/app", tinyImage("/mirrored"))
 	c.Must("image", "pull", origin.host+"/app")
-	c.expectOutput("/mirrored", "image", "inspect", origin.host+"/app")
+	c.expectOutput("/mirrored", "image", "get", origin.host+"/app")
 	if count := origin.requests.Load(); count > 0 {
 		t.Errorf("the registry got %d requests for an image that its mirror has", count)
 	}

@@ -124,7 +124,7 @@ func (r *Registry) Add(name string, i testImage) string {
 // importImage stores one of testImages in the cluster as NAME or NAME:TAG, for nodes that can't reach a Registry.
 func (c *Cluster) importImage(name string) {
 	c.t.Helper()
-	c.Must("image", "import", writeImage(c.t, name), name)
+	c.Must("image", "load", "-i", writeImage(c.t, name), "--name", name)
 }
 
 // writeImage returns a directory with one of testImages, in the layout of the OCI.

@@ -182,7 +182,7 @@ func (c *Cluster) storeWaitingVMs() {
 	c.Must("vm", "create", "--no-wait", "-f", nixos)
 
 	image := testImage{programs: map[string]string{"app": "#!/bin/sh\n"}, config: v1.Config{Cmd: []string{"/app"}}}
-	c.Must("image", "import", image.writeLayout(c.t), "app:1")
+	c.Must("image", "load", "-i", image.writeLayout(c.t), "--name", "app:1")
 	c.Must("vm", "create", "--no-wait", "app", "--image", "app:1", "--require", "zone=none",
 		"--secret", "password", "-e", "MODE=test", "-v", "uploads:/uploads", "--health-cmd", "true")
 }

@@ -224,7 +224,7 @@ func TestServicesAndPodsStartFromTemplatesOfProjects(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := upForImages(t, 1, ownTemplates)
-	c.Must("image", "import", smallImage("1").writeLayout(t), "small")
+	c.Must("image", "load", "-i", smallImage("1").writeLayout(t), "--name", "small")
 	dir := newWorkDir(t) + "/shop"
 	writeSmallServices(t, dir, "web mem_reservation: 32m", `own x-blixard: {template: "off"}`, "a", "b x-blixard: {pod: a}")
 	c.Must("deploy", dir)

@@ -40,8 +40,8 @@ func TestTwoHostsAndArmVoteSurviveEachLoss(t *testing.T) {
 	const project = "name: notes\nservices:\n  db: {image: %q, command: sleep infinity, mem_limit: 128m, volumes: ['data:/data']}\nvolumes: {data: {}}\n"
 	orPanic(0, os.WriteFile(compose, fmt.Appendf(nil, project, image), 0o644))
 	c.atVote.Prints([]string{"its data have 2 copies"}, "deploy", "--yes", "-f", compose)
-	c.atVote.Prints([]string{"amd64"}, "image", "inspect", image)
-	c.atVote.Must("image", "import", tinyImage("/imported").writeLayout(t), "imported")
+	c.atVote.Prints([]string{"amd64"}, "image", "get", image)
+	c.atVote.Must("image", "load", "-i", tinyImage("/imported").writeLayout(t), "--name", "imported")
 
 	first := c.awaitTwoCopies()
 	t.Logf("the host %s is lost while %s leads", first.Name, c.Leader().Name)

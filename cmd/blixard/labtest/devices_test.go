@@ -41,7 +41,7 @@ func testDevices(m machine) {
 	m.deleteNode()
 	defer m.run(returnDisk)
 	defer m.deleteNode()
-	m.run(offerDevices + "blixard image import /lab/busybox.tar")
+	m.run(offerDevices + "blixard image load -i /lab/busybox.tar")
 
 	m.t.Run("refusals", func(t *testing.T) { testDeviceRefusals(m.within(t)) })
 	m.t.Run("spec", func(t *testing.T) { testDeviceHandover(m.within(t)) })

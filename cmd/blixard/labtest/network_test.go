@@ -54,7 +54,7 @@ func joinHosts(m1, m2 machine) (leave func()) {
 		m.ensurePackage()
 		m.deleteNode()
 	}
-	m1.run("blixard cluster init --advertise 10.9.0.1:7946 " + cautiousLease + "; blixard image import /lab/busybox.tar")
+	m1.run("blixard cluster init --advertise 10.9.0.1:7946 " + cautiousLease + "; blixard image load -i /lab/busybox.tar")
 	token := regexp.MustCompile(`blx4\.\S+`).FindString(m1.run("blixard node invite --role host"))
 	m2.run("blixard cluster join --advertise m2:7946 " + token)
 	m1.run("blixard node label m1 name=m1; blixard node label m2 name=m2")

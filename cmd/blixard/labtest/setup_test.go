@@ -33,7 +33,7 @@ func (m machine) ensureImage() {
 	m.t.Helper()
 	m.asRoot().ensurePackage()
 	if !m.succeeds("blixard image inspect busybox:1") {
-		m.run("blixard image import /lab/busybox.tar")
+		m.run("blixard image load -i /lab/busybox.tar")
 	}
 }
 

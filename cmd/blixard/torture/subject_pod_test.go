@@ -24,7 +24,7 @@ func (s *podSubject) vms() []string { return []string{e2e.LedgerPod} }
 
 func (s *podSubject) create() {
 	s.say("deploying the pod")
-	s.insist("image", "import", s.image, "php")
+	s.insist("image", "load", "-i", s.image, "--name", "php")
 	s.await("the deploy of the pod", func() error { return s.blixard(*tortureTimeout, "deploy", "--yes", e2e.LedgerProject).asError() })
 }
 

@@ -40,7 +40,7 @@ func (s *shopSubject) vms() []string { return []string{databaseVM, "web-1", "web
 func (s *shopSubject) create() {
 	s.say("deploying PostgreSQL and nginx")
 	for name, dir := range s.images {
-		s.insist("image", "import", dir, name)
+		s.insist("image", "load", "-i", dir, "--name", name)
 	}
 	s.await("the first deploy", func() error { return s.runCommand(s.deployCommand(*tortureTimeout)).asError() })
 

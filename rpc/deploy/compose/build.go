@@ -136,7 +136,7 @@ func (c converter) checkIgnoreFiles(at specfile.Position, prefix string) {
 func (c converter) buildFlags() (flags []string) {
 	in := c.in.Build
 	c.allow(c.at("build", "network"), in.Network,
-		"remove the key, or build the image yourself and use 'blixard image import'", "default", "none")
+		"remove the key, or build the image yourself and use 'blixard image load'", "default", "none")
 	if len(in.Platforms) > 0 && !slices.Contains(in.Platforms, "linux/amd64") {
 		c.allowPlatform(c.at("build", "platforms"), in.Platforms[0])
 	}

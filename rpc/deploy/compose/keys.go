@@ -88,7 +88,7 @@ var Keys = []KeyGroup{
 		"Blixard configures the interfaces and their names", removeKey},
 	{Refused, service + ".volumes", "volume.labels image bind.recursive", "a VM mounts only volumes and directories", "use a named volume"},
 	{Refused, service + ".build", "ssh privileged entitlements no_cache_filter secrets.uid secrets.gid secrets.mode",
-		"a deploy does not pass this option to the builder", "build the image yourself, and use 'blixard image import'"},
+		"a deploy does not pass this option to the builder", "build the image yourself, and use 'blixard image load'"},
 	{Refused, service + ".deploy", "placement.max_replicas_per_node", "replicas are spread over the hosts without a limit", removeKey},
 	{Refused, "volumes.*", "driver_opts", "a volume is a disk", "mount a local directory, or use x-blixard.size and x-blixard.copies"},
 	{Refused, "networks.*", "driver_opts ipam.options ipam.config.ip_range ipam.config.aux_addresses", "Blixard routes its networks itself", removeKey},

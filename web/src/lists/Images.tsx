@@ -27,7 +27,7 @@ function purposeOf({ uid, status }: Image) {
 export function Images() {
   const query = useImages();
   return (
-    <Page title="Images" command={["image", "list"]} tools={<Actions of={[pullImage]} />}>
+    <Page title="Images" command={["image", "list", "-a"]} tools={<Actions of={[pullImage]} />}>
       <Answer to={query}>
         {(images) => (
           <Table

@@ -79,7 +79,7 @@ export class Cluster {
     ]);
 
     const files = layers.map((layer) => `-C '${dirname(layer)}' '${basename(layer)}'`).join(" ");
-    await this.run(`image import - < <(tar -c -C '${this.dir}' manifest.json config.json ${files})`);
+    await this.run(`image load -i - < <(tar -c -C '${this.dir}' manifest.json config.json ${files})`);
   }
 
   /** Kills the daemon and the VMs of a node: the processes that use its own run directory. */

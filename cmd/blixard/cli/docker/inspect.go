@@ -1,9 +1,11 @@
 package docker
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -309,24 +311,19 @@ func InspectVolume(cli *cmdclient.Client, name string) (any, error) {
 	}, nil
 }
 
-// ImageRow has the fields of 'blixard images --format'.
-type ImageRow struct{ Repository, Tag, Digest, ID, CreatedSince, CreatedAt, Size string }
+// ImageRow has the fields of 'blixard images --format'. Nodes and UsedBy are not Docker's.
+type ImageRow struct{ Repository, Tag, Digest, ID, CreatedSince, CreatedAt, Size, Nodes, UsedBy string }
 
 // ImageHead is the head of a table of ImageRow.
-var ImageHead = ImageRow{"REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "CREATED AT", "SIZE"}
+var ImageHead = ImageRow{"REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "CREATED AT", "SIZE", "NODES", "USED BY"}
 
 const (
 	noName        = "<none>"
 	shortIDLength = 12
 )
 
-// ImageRows returns one row for each name of a container image. The id is shortened unless whole is set.
+// ImageRows returns one row for each name of an image. The id is shortened unless whole is set.
 func ImageRows(image *blixardv1.Image, whole bool) (rows []ImageRow) {
-	c := image.Spec.GetContainer()
-	if c == nil {
-		return nil
-	}
-
 	unnamed := ImageRow{
 		Repository:   noName,
 		Tag:          noName,
@@ -335,9 +332,17 @@ func ImageRows(image *blixardv1.Image, whole bool) (rows []ImageRow) {
 		Size:         output.Bytes(image.Spec.SizeBytes),
 		CreatedSince: output.Age(image.CreateTime) + " ago",
 		CreatedAt:    image.CreateTime.AsTime().Local().Format(createdLayout),
+		Nodes:        strconv.Itoa(len(image.GetStatus().GetNodes())),
+		UsedBy:       imageUsersText(image.GetStatus()),
 	}
 	if whole {
 		unnamed.ID = "sha256:" + image.Uid
+	}
+
+	c := image.Spec.GetContainer()
+	if c == nil { // an uploaded file has at most one name, and no tag
+		unnamed.Repository = cmp.Or(image.Name, noName)
+		return []ImageRow{unnamed}
 	}
 	if c.ManifestDigest != "" {
 		unnamed.Digest = "sha256:" + c.ManifestDigest
@@ -352,6 +357,19 @@ func ImageRows(image *blixardv1.Image, whole bool) (rows []ImageRow) {
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+func imageUsersText(status *blixardv1.ImageStatus) string {
+	const shown = 3
+	switch vms := status.GetVms(); {
+	case len(vms) > shown:
+		return strings.Join(vms[:shown], ",") + ",..."
+	case len(vms) > 0:
+		return strings.Join(vms, ",")
+	case status.GetUseCount() > 0:
+		return "(cluster)" // a file of a snapshot or of the pins
+	}
+	return "-"
 }
 
 // splitReference splits REPOSITORY[:TAG][@DIGEST]. A missing tag is noName.

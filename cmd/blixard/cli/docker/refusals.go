@@ -72,7 +72,7 @@ var (
 )
 
 var refusedCommands = []refusal{
-	{"build buildx builder commit", "Blixard does not build images", "build the image with another program, then use 'blixard image import FILE'"},
+	{"build buildx builder commit", "Blixard does not build images", "build the image with another program, then use 'blixard image load -i FILE'"},
 	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' for the files of a VM"},
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},

@@ -110,7 +110,7 @@ func (r ref) findByName(cli *cmdclient.Client) (*blixardv1.Image, error) {
 			Code: failure.ExitNotFound,
 			What: fmt.Sprintf("%s: %s does not exist", r.Position, r.Text),
 			Why:  fmt.Sprintf("neither a file %s nor an image with that name exists", path),
-			Next: "check the path; 'blixard image list' shows the images",
+			Next: "check the path; 'blixard image list -a' shows the images",
 		}
 	}
 	return image, nil

@@ -43,36 +43,23 @@ func (c *PullCmd) Run(cli *cmdclient.Client) error {
 		reference, _ := vmspec.ImageReference("", c.Name)
 		return cli.PrintText(image, reference, reference+"\n")
 	}
-	return cli.Print(image, imageTable(image))
+	return printImages(cli, image, image)
 }
 
-// LoadCmd is 'blixard load'.
+// LoadCmd is 'blixard image load' and 'blixard load'.
 type LoadCmd struct {
-	Input string `short:"i" default:"-" placeholder:"FILE" help:"Archive of 'docker save' (default: standard input)." predictor:"file"`
+	Input string `short:"i" default:"-" placeholder:"FILE" help:"Archive of 'docker save', or directory of an OCI image layout (default: standard input)." predictor:"file"`
+	Name  string `placeholder:"NAME" help:"Name of the image (default: the names in the archive)."`
 }
 
 func (*LoadCmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
 func (c *LoadCmd) Run(cli *cmdclient.Client) error {
-	importCmd := &imageImportCmd{File: c.Input}
-	return importCmd.Run(cli)
-}
-
-type imageImportCmd struct {
-	File string `arg:"" help:"Archive of 'docker save', directory of an OCI image layout, or - for standard input." predictor:"file"`
-	Name string `arg:"" optional:"" help:"Name of the image (default: the names in the archive)."`
-}
-
-func (*imageImportCmd) LocalNode() cmdclient.Demand {
-	return cmdclient.Demand{Policy: cmdclient.StartAlways}
-}
-
-func (c *imageImportCmd) Run(cli *cmdclient.Client) error {
-	archive, size, err := openArchive(c.File)
+	archive, size, err := openArchive(c.Input)
 	if err != nil {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
-			What: "cannot import " + c.File,
+			What: "cannot load " + c.Input,
 			Why:  err.Error(),
 			Next: "use an archive of 'docker save', the directory of an OCI image layout, or - for standard input",
 		}
@@ -85,7 +72,7 @@ func (c *imageImportCmd) Run(cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	return cli.Print(imported, imageTable(imported.Images...))
+	return printImages(cli, imported, imported.Images...)
 }
 
 // openArchive opens an archive, or packs the directory of an image layout. The size is 0 if it is

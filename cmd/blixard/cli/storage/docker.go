@@ -12,67 +12,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// ImagesCmd is 'blixard images'.
-type ImagesCmd struct {
-	Name    string   `arg:"" optional:"" help:"Only images with this repository and tag. * matches any text." predictor:"image"`
-	Quiet   bool     `short:"q" help:"Print only the ids."`
-	Filter  []string `short:"f" sep:"none" placeholder:"KEY=VALUE" help:"Only images with this reference, or dangling=true. Repeatable."`
-	Format  string   `placeholder:"TEMPLATE" help:"Go template with Docker's fields, such as '{{.Repository}}:{{.Tag}}', or json."`
-	Digests bool     `help:"Show the digests of the registry."`
-	NoTrunc bool     `help:"Do not shorten ids."`
-	All     bool     `short:"a" hidden:"" help:"Blixard has no intermediate images."`
-}
-
-func (c *ImagesCmd) Run(cli *cmdclient.Client) error {
-	template, err := docker.ParseTemplate(c.templateText(cli.Format))
-	if err != nil {
-		return err
-	}
-	all, err := cli.ListImages(freshRead)
-	if err != nil {
-		return err
-	}
-
-	if c.Name != "" {
-		c.Filter = append(c.Filter, "reference="+c.Name)
-	}
-	// Without rows, Filter only checks the filters, so that a mistake is reported even if there are no images.
-	if _, err := docker.ImageFilters.Filter(nil, c.Filter); err != nil {
-		return err
-	}
-
-	newestFirst := func(a, b *blixardv1.Image) int { return b.CreateTime.AsTime().Compare(a.CreateTime.AsTime()) }
-	slices.SortStableFunc(all.Images, newestFirst)
-	var images []*blixardv1.Image
-	var rows []docker.ImageRow
-	for _, image := range all.Images {
-		matching, _ := docker.ImageFilters.Filter(docker.ImageRows(image, c.NoTrunc), c.Filter)
-		if len(matching) > 0 {
-			images = append(images, image)
-			rows = append(rows, matching...)
-		}
-	}
-
-	if cli.Format.IsData() {
-		all.Images = images
-		return cli.PrintData(all)
-	}
-	return docker.Print(cli.Out, template, docker.ImageHead, rows)
-}
-
-// templateText returns the template that the flags select.
-func (c *ImagesCmd) templateText(format output.Format) string {
-	switch {
-	case c.Quiet || format == output.FormatName:
-		return "{{.ID}}"
-	case c.Format != "" && c.Format != "table":
-		return c.Format
-	case c.Digests:
-		return "table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}"
-	}
-	return "table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}"
-}
-
 // TagCmd is 'blixard tag'.
 type TagCmd struct {
 	Source string `arg:"" help:"Name or id of a container image." predictor:"image"`

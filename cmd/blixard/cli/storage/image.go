@@ -23,13 +23,13 @@ const freshRead = false
 
 // ImageCmd is 'blixard image'.
 type ImageCmd struct {
+	List    ImagesCmd       `cmd:"" aliases:"ls" docker:"" help:"List container images. -a adds uploaded files."`
+	Get     imageGetCmd     `cmd:"" help:"Show an image and the VMs that use it."`
+	Inspect imageInspectCmd `cmd:"" docker:"" help:"Print images as JSON, with Docker's fields."`
 	Pull    PullCmd         `cmd:"" help:"Get a container image from a registry."`
-	Import  imageImportCmd  `cmd:"" help:"Store a container image from an archive or a directory."`
+	Load    LoadCmd         `cmd:"" help:"Store a container image from an archive of 'docker save'."`
 	Upload  imageUploadCmd  `cmd:"" help:"Upload a kernel, an initrd or a disk image."`
-	List    imageListCmd    `cmd:"" help:"List images, and the other files that VMs boot from."`
-	Ls      ImagesCmd       `cmd:"" hidden:"" docker:"" help:"List container images."`
 	Tag     TagCmd          `cmd:"" docker:"" help:"Give a container image one more name."`
-	Inspect imageInspectCmd `cmd:"" help:"Show an image and the VMs that use it."`
 	Delete  RmiCmd          `cmd:"" help:"Delete images that no VM uses."`
 	Rm      RmiCmd          `cmd:"" hidden:"" docker:"" help:"Delete images that no VM uses."`
 	Prune   imagePruneCmd   `cmd:"" help:"Delete the container images without a name that no VM uses."`
@@ -71,7 +71,7 @@ func (c *imageUploadCmd) Run(cli *cmdclient.Client) error {
 	for _, earlier := range before.GetImages() {
 		noteRename(cli.Terminal, earlier, image)
 	}
-	return cli.Print(image, imageTable(image))
+	return printImages(cli, image, image)
 }
 
 // noteRename prints a note if an upload has renamed an existing image, or has moved its name to another image. before is
@@ -91,59 +91,20 @@ func noteRename(t *output.Terminal, before, after *blixardv1.Image) {
 	}
 }
 
-type imageListCmd struct {
-	Stale bool `help:"Accept an answer that may be out of date. Works without a quorum."`
-}
-
-func (c *imageListCmd) Run(cli *cmdclient.Client) error {
-	all, err := cli.ListImages(c.Stale)
-	if err != nil {
-		return err
-	}
-
-	// The files of guest kernels are left to 'blixard kernel list'.
-	all.Images = slices.DeleteFunc(all.Images, func(image *blixardv1.Image) bool { return image.Status.GetInternal() })
-	return cli.Print(all, imageTable(all.GetImages()...))
-}
-
-func imageTable(images ...*blixardv1.Image) output.Table {
-	table := output.Table{Head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
-	for _, image := range images {
-		id := "sha256:" + image.GetUid()
-		table.AddRow(cmp.Or(image.GetName(), id),
-			strings.Join(imageNames(image), ", "),
-			id,
-			output.Bytes(image.GetSpec().GetSizeBytes()),
-			fmt.Sprint(len(image.GetStatus().GetNodes())),
-			imageUsersText(image.GetStatus()),
-			output.Age(image.GetCreateTime()),
-		)
-	}
-	return table
-}
-
-func imageUsersText(status *blixardv1.ImageStatus) string {
-	const shown = 3
-	switch vms := status.GetVms(); {
-	case len(vms) > shown:
-		return strings.Join(vms[:shown], ",") + ",..."
-	case len(vms) == 0 && status.GetUseCount() > 0:
-		return "(cluster)" // a guest kernel, or a file of a snapshot or of the pins
-	default:
-		return strings.Join(vms, ",")
-	}
-}
-
 type imageInspectCmd struct {
-	Name   string `arg:"" help:"Name of the image, or sha256:DIGEST." predictor:"image"`
-	Format string `short:"f" placeholder:"TEMPLATE" help:"Go template with Docker's fields, or json."`
+	Names  []string `arg:"" name:"name" help:"Names or ids of images." predictor:"image"`
+	Format string   `short:"f" placeholder:"TEMPLATE" help:"Go template with Docker's fields (default: JSON)."`
 }
 
 func (c *imageInspectCmd) Run(cli *cmdclient.Client) error {
-	if c.Format != "" {
-		return docker.Inspect(cli, []string{c.Name}, c.Format, func(name string) (any, error) { return docker.InspectImage(cli, name) })
-	}
+	return docker.Inspect(cli, c.Names, c.Format, func(name string) (any, error) { return docker.InspectImage(cli, name) })
+}
 
+type imageGetCmd struct {
+	Name string `arg:"" help:"Name of the image, or sha256:DIGEST." predictor:"image"`
+}
+
+func (c *imageGetCmd) Run(cli *cmdclient.Client) error {
 	image, err := cli.GetImage(c.Name)
 	if err != nil {
 		return err
@@ -220,7 +181,7 @@ func (c *imagePruneCmd) Run(cli *cmdclient.Client) error {
 		}
 		deleted = append(deleted, image)
 	}
-	return cli.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
+	return printImages(cli, &blixardv1.ListImagesResponse{Images: deleted}, deleted...)
 }
 
 // imageNames returns all names of an image.

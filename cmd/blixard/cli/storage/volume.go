@@ -39,7 +39,7 @@ type VolumeCmd struct {
 	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses. 'blixard disk restore' brings one back from the trash."`
 	Prune   volumePruneCmd   `cmd:"" docker:"" help:"Delete the unnamed volumes that no VM uses."`
 	Rm      volumeDeleteCmd  `cmd:"" hidden:"" docker:"" names:"" help:"Delete volumes that no VM uses, and their content."`
-	Inspect volumeInspectCmd `cmd:"" hidden:"" docker:"" help:"Show volumes with Docker's fields."`
+	Inspect volumeInspectCmd `cmd:"" docker:"" help:"Print volumes as JSON, with Docker's fields."`
 }
 
 type volumeCreateCmd struct {

@@ -13,7 +13,7 @@ type versionCmd struct{}
 func (c *versionCmd) Run(t *output.Terminal) error {
 	switch t.Format {
 	case output.FormatJSON, output.FormatYAML:
-		return t.PrintData(&blixardv1.ClusterStatus{Version: version.String()})
+		return t.PrintData(&blixardv1.ProgramVersion{Version: version.Number(), Commit: version.Commit()})
 	case output.FormatName:
 		fmt.Fprintln(t.Out, version.Number())
 		return nil

@@ -132,7 +132,7 @@ var printed = map[string]proto.Message{
 	"user list":               &blixardv1.ListUsersResponse{},
 	"user remove":             &blixardv1.User{},
 	"user update":             &blixardv1.User{},
-	"version":                 &blixardv1.ClusterStatus{},
+	"version":                 &blixardv1.ProgramVersion{},
 	"vm build":                &blixardv1.VM{},
 	"vm clone":                &blixardv1.VM{},
 	"vm create":               &blixardv1.VM{},

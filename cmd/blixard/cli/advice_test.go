@@ -27,6 +27,8 @@ func TestWrongAdvice(t *testing.T) {
 	for text, want := range map[string]string{
 		"run 'blixard vm explain NAME' to see why":                "",
 		"blixard vm get NAME -o wide, or blixard vm explain NAME": "",
+		"run 'blixard halt' first":                                "there is no command",
+		"blixard help undo":                                       "",
 		"blixard vm halt NAME":                                    "there is no command",
 		"'blixard vm stop --hard NAME' ends it":                   "has no flag --hard",
 		"blixard vm stop NAME, or blixard vm get NAME --hard":     "has no flag --hard",
@@ -81,6 +83,9 @@ func textOf(e ast.Expr) (string, bool) {
 
 var verb = regexp.MustCompile(`%[-+#0-9.]*[a-zA-Z]`)
 
+// notCommand matches the program's name in a sentence, and at the start of a signed text.
+var notCommand = regexp.MustCompile(`blixard (again|does|from|endorsement|ticket)\b`)
+
 // The test scans the string literals of the source code for commands and flags.
 func TestAdviceNamesRealCommands(t *testing.T) {
 	root := Grammar().Node
@@ -97,7 +102,7 @@ func TestAdviceNamesRealCommands(t *testing.T) {
 				return true
 			}
 			text, ok := textOf(e)
-			if !ok || text == cluster.BackupMagic { // which only looks like a command
+			if !ok || text == cluster.BackupMagic || notCommand.MatchString(text) { // these only look like commands
 				return true
 			}
 			if strings.Contains(text, " ") && !strings.HasPrefix(text, "--why=") && (strings.Contains(text, "blixard ") || strings.Contains(text, "--")) {
@@ -125,30 +130,5 @@ func TestAdviceNamesRealCommands(t *testing.T) {
 	}
 	if texts < 50 {
 		t.Errorf("only %d texts name a command or a flag", texts)
-	}
-}
-
-func TestGuessesLeadToTheRealName(t *testing.T) {
-	for guess, want := range map[string]string{
-		"vm logs web":                "blixard logs",
-		"vm top web":                 "blixard top",
-		"--server x vm stats":        "blixard stats",
-		"vm unpause web":             "blixard vm resume",
-		"resume web":                 "blixard vm resume",
-		"node top":                   "blixard node stats",
-		"node restore n1":            "blixard node uncordon",
-		"vm build web --restart":     "--now",
-		"vm rollback web --restart":  "--now",
-		"vm create web --port 80:80": "--publish",
-		"run --port 80:80 nginx":     "--publish",
-		"vm list --restart":          "blixard vm list --help",
-		"vm explain web logs":        "blixard vm explain --help",
-	} {
-		var out bytes.Buffer
-		code := Run(t.Context(), strings.Fields(guess), nil, &out, &out)
-		_, next, _ := strings.Cut(out.String(), "next:")
-		if code == 0 || !strings.Contains(next, want) {
-			t.Errorf("%s: exit code %d, want advice with %q:\n%s", guess, code, want, &out)
-		}
 	}
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os/signal"
 	"reflect"
@@ -41,6 +42,11 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return 0
 	}
 
+	if text := fixedHelp(args); text != "" {
+		fmt.Fprint(stdout, text)
+		return 0
+	}
+
 	args = prepareHelp(parser, args)
 	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr, Done: ctx.Done()}
 	parsed, err := parser.Parse(args)
@@ -49,7 +55,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if err != nil {
 		command := selectedBefore(err)
-		return printUsageError(t, command, usageError(args, command, err))
+		return printUsageError(t, command, usageError(parser.Model.Node, command, err))
 	}
 
 	command := parsed.Selected()

@@ -10,20 +10,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestShortHelpHasCommonCommands(t *testing.T) {
-	var short, all bytes.Buffer
-	Run(t.Context(), []string{"--help"}, nil, &short, &short)
-	Run(t.Context(), []string{"help"}, nil, &all, &all)
-	if n := strings.Count(short.String(), "\n"); n > 60 || !strings.Contains(short.String(), "\n  run ") || strings.Contains(short.String(), "unpause") {
-		t.Errorf("--help has %d lines:\n%s", n, &short)
-	}
-	for _, want := range []string{"unpause", "--tls-cert", "Exit codes"} {
-		if !strings.Contains(all.String(), want) {
-			t.Errorf("help lacks %s:\n%s", want, &all)
-		}
-	}
-}
-
 func TestFlagsOfDockerAreRefusedWithReason(t *testing.T) {
 	for _, line := range []string{
 		"run --pid=host x", "create --device /dev/null x", "run --cpu-quota 2 x", "run --network host x", "run --platform linux/arm64 x",

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -121,7 +122,12 @@ func adviseForce(command *kong.Node, err error) error {
 }
 
 // guessedFlags has the real names of flags that users expect.
-var guessedFlags = map[string]string{"--restart": "now", "--port": "publish", "--ports": "publish", "--vcpus": "cpus"}
+var guessedFlags = map[string]string{
+	"--restart": "now", "--port": "publish", "--ports": "publish", "--vcpus": "cpus", "--health": "liveness",
+}
+
+// formatFlags has the values of -o that replace Docker's flags in the other lists.
+var formatFlags = map[string]string{"-q": "name", "--quiet": "name", "--format": "json"}
 
 // explainFlag returns why a command lacks a flag that Docker has or that users expect, or nil.
 func explainFlag(command *kong.Node, flag string) *failure.Failure {
@@ -135,6 +141,10 @@ func explainFlag(command *kong.Node, flag string) *failure.Failure {
 		}
 	}
 
+	if format := formatFlags[flag]; format != "" && command.Name == "list" {
+		return &failure.Failure{Code: failure.ExitUsage, What: "unknown flag " + flag, Next: "use -o " + format}
+	}
+
 	if command.Parent != nil && command.Parent.Name == "volume" {
 		return docker.ExplainFlag("volume "+command.Name, flag)
 	}
@@ -143,19 +153,16 @@ func explainFlag(command *kong.Node, flag string) *failure.Failure {
 
 // usageError converts a parse error of kong to a failure, with a pointer to --help instead of the
 // full usage.
-func usageError(args []string, command *kong.Node, err error) *failure.Failure {
+func usageError(root, command *kong.Node, err error) *failure.Failure {
 	if match := unknownFlag.FindStringSubmatch(err.Error()); match != nil && command != nil {
 		if f := explainFlag(command, match[1]); f != nil {
 			return f
 		}
 	}
-	if match := unexpectedArgument.FindStringSubmatch(err.Error()); match != nil && command != nil {
-		if f := docker.ExplainSubcommand(command.Name, match[1]); f != nil {
+	if match := unexpectedArgument.FindStringSubmatch(err.Error()); match != nil {
+		if f := explainWord(cmp.Or(command, root), match[1]); f != nil {
 			return f
 		}
-	}
-	if f := docker.ExplainCommand(args); f != nil {
-		return f
 	}
 
 	f := failure.Usagef("%s", err.Error())
@@ -194,6 +201,6 @@ func commandLineBefore(err error) string {
 }
 
 var (
-	unexpectedArgument = regexp.MustCompile(`^unexpected argument ([\w-]+)`)
+	unexpectedArgument = regexp.MustCompile(`^unexpected argument ([^\s,]+)`)
 	unknownFlag        = regexp.MustCompile(`^unknown flag (-[\w-]+)`)
 )

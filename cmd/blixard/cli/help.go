@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/alecthomas/kong"
 
@@ -16,18 +15,49 @@ Examples:
   blixard run -it debian:12
   blixard run -d --name web -p 8080:80 nginx
   blixard vm explain web
+  blixard help undo
 
 ` + failure.ExitCodes
 
-// commonHelp has the commands and flags that 'blixard --help' lists.
-var commonHelp = []string{
-	"run", "exec", "cp", "ps", "logs", "stop", "start", "rm", "images", "pull",
-	"deploy", "compose", "vm", "node", "events", "volume", "secret", "network",
-	"web", "doctor", "cluster", "backup", "ingress", "alert", "login", "user", "version",
-	"--help", "--output", "--timeout", "--wait", "--yes",
+// overview is the text of 'blixard --help'. It must fit a screen of 24 lines and 80 columns.
+const overview = `Usage: blixard COMMAND [flags]       Runs containers and NixOS in small VMs.
+
+As in Docker:
+  run  ps  logs  exec  cp  stop  start  restart  rm  inspect  stats  events
+  images  pull  load  rmi    volume|network|secret ls|create|rm    system df
+  compose up|down|ls|ps|logs|exec|restart    container|image|volume prune
+
+Applications:
+  status    Show whether all is well: nodes, projects, backups. See also alert.
+  deploy    Create or update the project of a compose file or a flake.
+  project   List, roll back or delete projects.
+  vm        Change one VM (update), move it (migrate), or ask why (explain).
+  ingress   Serve domains with HTTPS.
+  backup    Back up each night (enable) or now (create). See also snapshot.
+
+Machines and people:
+  node      List machines, add one (invite), or empty one (drain).
+  cluster   Join a cluster, predict a failure (rehearse), or change settings.
+  user      Give people access (invite), for login. Scripts use a token.
+  web       Open the web console.
+  doctor    Check whether this machine can run VMs.
+
+Details: blixard COMMAND --help       All commands: blixard help
+Undo a change or get data back: blixard help undo
+`
+
+// fixedHelp returns the text for a command line that asks for the overview or for a topic, or else "".
+func fixedHelp(args []string) string {
+	switch {
+	case len(args) == 0, args[0] == "--help", args[0] == "-h":
+		return overview
+	case slices.Equal(args, []string{"help", "undo"}):
+		return undoHelp()
+	}
+	return ""
 }
 
-// prepareHelp translates 'help COMMAND' to --help. For --help without a command, it hides the rarer commands and flags.
+// prepareHelp translates 'help COMMAND', and a group without a command, to --help.
 func prepareHelp(parser *kong.Kong, args []string) []string {
 	if i := slices.Index(args, "-h"); i > 0 {
 		hasValue := i+1 < len(args)
@@ -36,9 +66,8 @@ func prepareHelp(parser *kong.Kong, args []string) []string {
 		}
 	}
 
-	if len(args) == 0 || args[0] == "--help" || args[0] == "-h" {
-		shortenHelp(parser.Model)
-		return []string{"--help"}
+	if namesOnlyGroup(parser.Model.Node, args) {
+		return append(slices.Clone(args), "--help")
 	}
 	if args[0] == "help" {
 		return append(slices.Clone(args[1:]), "--help")
@@ -46,15 +75,15 @@ func prepareHelp(parser *kong.Kong, args []string) []string {
 	return args
 }
 
-// shortenHelp hides all that is not in commonHelp, and the exit codes.
-func shortenHelp(model *kong.Application) {
-	for _, command := range model.Children {
-		command.Hidden = !slices.Contains(commonHelp, command.Name)
+// namesOnlyGroup reports whether the words lead from a node to a group that has no default command.
+func namesOnlyGroup(node *kong.Node, words []string) bool {
+	for _, word := range words {
+		node = findChild(node, word)
+		if node == nil {
+			return false
+		}
 	}
-	for _, flag := range model.Flags {
-		flag.Hidden = !slices.Contains(commonHelp, "--"+flag.Name)
-	}
-	model.Help = strings.Replace(model.Help, failure.ExitCodes, "'blixard help' lists all commands, flags and exit codes.", 1)
+	return len(node.Children) > 0 && node.DefaultCmd == nil
 }
 
 // asksForHelpOfRun reports whether a command line has the flag for help, and its command has --hostname.
@@ -70,17 +99,37 @@ func asksForHelpOfRun(parser *kong.Kong, args []string) bool {
 // printHelp prints the help of a command. The flags of every command are listed only by
 // 'blixard help'.
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
-	namesCommand := slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil })
-	if !namesCommand {
+	command := ctx.Selected()
+	if !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil }) {
 		return kong.DefaultHelpPrinter(options, ctx)
 	}
 
 	for _, f := range ctx.Model.Flags {
-		f.Hidden = f.Name != "help"
+		f.Hidden = true
 	}
+	prepareCommandList(command)
 	if err := kong.DefaultHelpPrinter(options, ctx); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(ctx.Stdout, "\nFlags of every command: blixard help")
+
+	footer := "\nFlags of every command, such as -o json: blixard help\n"
+	if isUndoCommand(pathOf(command)) {
+		footer += "Which command undoes what: blixard help undo\n"
+	}
+	_, err := fmt.Fprint(ctx.Stdout, footer)
 	return err
+}
+
+// prepareCommandList changes the model for the help of a group.
+func prepareCommandList(group *kong.Node) {
+	// The commands would inherit the title that their group has in 'blixard help'.
+	for node := group; node != nil; node = node.Parent {
+		node.Group = nil
+	}
+
+	// Docker's rm is a hidden command instead of an alias where it has Docker's exit codes.
+	if rm := findChild(group, "rm"); rm != nil && rm.Hidden {
+		deletion := findChild(group, "delete")
+		deletion.Aliases = append(deletion.Aliases, rm.Name)
+	}
 }

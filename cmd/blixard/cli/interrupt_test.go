@@ -46,7 +46,7 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 				"vm list", "vm get a", "vm create a --flake github:a/b#a", "vm stop a b", "vm delete -y a", "logs a", "logs -f a", "stats", "vm list -w",
 				"events", "events -f", "node list", "node drain a", "cluster status", "cluster save-state -", "volume create a --size 1", "snapshot list",
 			} {
-				isStream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || command == "stats"
+				isStream := strings.Contains(command, "logs") || strings.Contains(command, "save-state") || command == "stats"
 				lacksLeader := strings.Contains(leaderless.URL, servers)
 				if isStream && lacksLeader {
 					continue // streams fail at once without a leader

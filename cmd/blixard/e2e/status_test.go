@@ -66,7 +66,7 @@ func TestStatusOnAHostAndOutsideOfACluster(t *testing.T) {
 	c.Add("--role", "host").Start().Join(c.Node(1))
 	c.AwaitReady()
 	c.Fails(failure.ExitDenied, nil, c.Node(2).atSocket("status")...)
-	c.Must("user", "set-role", "local/n2", "viewer")
+	c.Must("user", "update", "local/n2", "--role", "viewer")
 	c.mustPrint([]string{"Nodes: 2 ready", "this node is not a server"}, c.Node(2).atSocket("status")...)
 }
 

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/blixard/blixard/cmd/blixard/cli"
 )
 
 // Commands adds a page for each top-level command, and returns their index.
@@ -20,6 +22,17 @@ func (g *generator) Commands() string {
 		index.add("## "+groupTitle(command.Group), link(code(command.Name), name), prose(command.Help))
 	}
 	return index.String()
+}
+
+// Undos returns the table of 'blixard help undo', and its notes.
+func (g *generator) Undos() string {
+	undos := newTable("To", "Use", "You get")
+	for _, undo := range cli.Undos {
+		noun, _, _ := strings.Cut(undo.Command, " ")
+		target := "commands/" + noun + ".md" + anchor("blixard "+undo.Command)
+		undos.add(prose(undo.Goal), link(code(undo.Command), target), prose(undo.Result))
+	}
+	return undos.String() + "\n\n" + prose(strings.Join(cli.UndoNotes, "\n"))
 }
 
 // addCommand adds the sections of a command and of all commands below it.

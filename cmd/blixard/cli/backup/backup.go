@@ -23,11 +23,11 @@ type Cmd struct {
 	Verify     verifyCmd     `cmd:"" help:"Boot a backup in isolation, and run its health checks."`
 	Files      filesCmd      `cmd:"" help:"Print the compose file of a project, or another file of its deploy, from a backup."`
 	Delete     deleteCmd     `cmd:"" aliases:"rm" help:"Delete backups, and free their space. Asks first."`
-	AcceptLoss acceptLossCmd `cmd:"" help:"Give up the backups that have vanished from the repository, so that pruning continues."`
+	AcceptLoss acceptLossCmd `cmd:"" group:"Rarely needed:" help:"Give up the backups that have vanished from the repository, so that pruning continues."`
 	Sheet      sheetCmd      `cmd:"" help:"Write the recovery sheet again."`
 	Disable    disableCmd    `cmd:"" help:"Make no more backups. The existing ones can still be restored."`
 
-	ResumePruning resumePruningCmd `cmd:"" help:"Let the pruning continue after another cluster has written to the repository."`
+	ResumePruning resumePruningCmd `cmd:"" group:"Rarely needed:" help:"Let the pruning continue after another cluster has written to the repository."`
 }
 
 // repositoryTimeout is the time limit of a call that opens the repository. restic retries for minutes before it fails.

@@ -15,20 +15,20 @@ import (
 // Cmd has the commands of 'blixard cluster' that work from any machine.
 type Cmd struct {
 	Status statusCmd `cmd:"" help:"Show cluster members and health. Exits with 5 if the node reaches no quorum."`
-	Check  check.Cmd `cmd:"" help:"Test each host with small VMs, and write a report without secrets."`
+	Check  check.Cmd `cmd:"" group:"Tests:" help:"Test each host with small VMs, and write a report without secrets."`
 	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
 
 	SaveState saveStateCmd `cmd:"" help:"Save the specs, users and settings to a file, without disks or images."`
 
-	ReviewAccess reviewAccessCmd `cmd:"" help:"Let the users, tokens and nodes of a restored backup work again."`
-	ConfirmOff   confirmOffCmd   `cmd:"" help:"Confirm after a restore that each old machine has rejoined or stays off."`
-	AcceptDisks  acceptDisksCmd  `cmd:"" help:"List the disks that were found after a restore, and accept them."`
+	ReviewAccess reviewAccessCmd `cmd:"" group:"After a disaster:" help:"Let the users, tokens and nodes of a restored backup work again."`
+	ConfirmOff   confirmOffCmd   `cmd:"" group:"After a disaster:" help:"Confirm after a restore that each old machine has rejoined or stays off."`
+	AcceptDisks  acceptDisksCmd  `cmd:"" group:"After a disaster:" help:"List the disks that were found after a restore, and accept them."`
 
 	Settings settingsCmd `cmd:"" help:"Show or change leases, overcommit and network rules."`
 
-	Rehearse     rehearseCmd     `cmd:"" help:"Show what would happen to the VMs if nodes were lost. Changes nothing."`
-	VerifyAccess verifyAccessCmd `cmd:"" help:"Verify that each node has the present CA, and enforces all revocations."`
+	Rehearse     rehearseCmd     `cmd:"" group:"Tests:" help:"Show what would happen to the VMs if nodes were lost. Changes nothing."`
+	VerifyAccess verifyAccessCmd `cmd:"" group:"Tests:" help:"Verify that each node has the present CA, and enforces all revocations."`
 }
 
 // AdvertiseFlag is for commands that make the local cluster open a port.

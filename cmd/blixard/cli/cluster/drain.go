@@ -26,6 +26,11 @@ type nodeDrainCmd struct {
 	DryRun    bool     `help:"Show where each VM and copy would move, and change nothing."`
 }
 
+// Help returns the details for --help.
+func (*nodeDrainCmd) Help() string {
+	return "The drain continues if this command ends. 'blixard node uncordon' ends it."
+}
+
 func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {
 	if c.Parallel != nil && *c.Parallel == 0 {
 		return failure.Usagef("--parallel 0 is out of range: want 1 to 1000")

@@ -20,18 +20,18 @@ import (
 type NodeCmd struct {
 	List     nodeListCmd       `cmd:"" aliases:"ls" help:"List nodes."`
 	Get      nodeGetCmd        `cmd:"" help:"Show a node."`
-	Invite   nodeInviteCmd     `cmd:"" help:"Print the command that adds another machine to the cluster."`
+	Invite   nodeInviteCmd     `cmd:"" help:"Print the command that adds another machine."`
 	Remove   removeCmd         `cmd:"" aliases:"rm" help:"Remove a node from the cluster."`
-	Promote  nodePromoteCmd    `cmd:"" help:"Give a node a vote. A host becomes a server, and its VMs continue to run."`
-	Demote   nodeDemoteCmd     `cmd:"" help:"Remove the vote of a server. The server keeps the state of the cluster."`
+	Promote  nodePromoteCmd    `cmd:"" group:"Rarely needed:" help:"Give a node a vote. A host becomes a server, and its VMs continue to run."`
+	Demote   nodeDemoteCmd     `cmd:"" group:"Rarely needed:" help:"Remove the vote of a server. The server keeps the state of the cluster."`
 	Stats    nodeStatsCmd      `cmd:"" help:"Show live resource usage of nodes."`
 	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
 	Uncordon nodeUncordonCmd   `cmd:"" help:"End a cordon or a drain. VMs that a drain has stopped start again; moved VMs stay."`
-	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes, and ask before restarts. The drain continues if this command ends."`
-	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
+	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs away, as for maintenance. Asks before restarts."`
+	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" group:"Rarely needed:" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
-	Accept   nodeAcceptCmd     `cmd:"" name:"accept-address" help:"Confirm new addresses of a node, so that all hosts close them to their guests."`
-	Profile  profileCmd        `cmd:"" help:"Save a profile of a node's daemon, for 'go tool pprof'. Only for admins."`
+	Accept   nodeAcceptCmd     `cmd:"" name:"accept-address" group:"Rarely needed:" help:"Confirm new addresses of a node, so that all hosts close them to their guests."`
+	Profile  profileCmd        `cmd:"" group:"Rarely needed:" help:"Save a profile of a node's daemon, for 'go tool pprof'. Only for admins."`
 }
 
 type nodeListCmd struct {

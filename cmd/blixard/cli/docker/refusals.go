@@ -73,41 +73,13 @@ var (
 
 var refusedCommands = []refusal{
 	{"build buildx builder commit", "Blixard does not build images", "build the image with another program, then use 'blixard image load -i FILE'"},
-	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' for the files of a VM"},
+	{"push save export history", "Blixard stores images as file systems, without their layers", "use 'blixard cp' for the files of a VM"},
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
 	{"stack", otherName, "use 'blixard deploy' in the directory of the compose file, and 'blixard project delete NAME' to end it"},
-	{"update", otherName, "blixard vm update NAME"},
-	{"resume", otherName, "blixard vm resume NAME"},
-	{"info", otherName, "blixard cluster status"},
 }
 
 const otherName = "the command has another name"
-
-// guessedCommands has the subcommands that users expect, by group. The parser would suggest a similar word, such as stop for top.
-var guessedCommands = map[string][]refusal{
-	"vm": {
-		{"logs log", otherName, "blixard logs NAME"},
-		{"top", otherName, "use 'blixard top NAME' for processes, or 'blixard stats' for resource usage"},
-		{"stats", otherName, "blixard stats"},
-		{"unpause", otherName, "blixard vm resume NAME"},
-		{"ps", otherName, "blixard vm list"},
-		{"inspect status", otherName, "blixard vm get NAME"},
-		{"port", otherName, "blixard port NAME"},
-		{"kill", otherName, "blixard kill NAME"},
-		{"wait", otherName, "blixard wait NAME"},
-	},
-	"node": {
-		{"top", otherName, "blixard node stats"},
-		{"inspect status", otherName, "blixard node get NODE"},
-		{"restore undrain", otherName, "use 'blixard node uncordon NODE' to end a drain"},
-	},
-}
-
-// ExplainSubcommand returns the real name of a command that a group lacks, or nil.
-func ExplainSubcommand(group, name string) *failure.Failure {
-	return explain(guessedCommands[group], name, fmt.Sprintf("there is no command %q", group+" "+name))
-}
 
 // ExplainFlag returns why a command lacks a flag of Docker, or nil if Docker has no such flag.
 func ExplainFlag(command, flag string) *failure.Failure {
@@ -128,20 +100,8 @@ func ExplainDeviceFile(path string) *failure.Failure {
 }
 
 // ExplainCommand returns why Blixard lacks a command of Docker, or nil if Docker has no such command.
-func ExplainCommand(args []string) *failure.Failure {
-	isSystemPrune := len(args) > 1 && args[0] == "system" && args[1] == "prune"
-	if isSystemPrune {
-		return &failure.Failure{
-			Code: failure.ExitUsage,
-			What: `there is no command "system prune"`,
-			Why:  "each kind of resource has its own command",
-			Next: "use 'blixard container prune', 'blixard image prune' and 'blixard volume prune'",
-		}
-	}
-	if args[0] == "system" && len(args) > 1 && args[1] == "info" {
-		return explain(refusedCommands, "info", `there is no command "system info"`)
-	}
-	return explain(refusedCommands, args[0], fmt.Sprintf("there is no command %q", args[0]))
+func ExplainCommand(name string) *failure.Failure {
+	return explain(refusedCommands, name, fmt.Sprintf("there is no command %q", name))
 }
 
 func explain(refusals []refusal, name, what string) *failure.Failure {

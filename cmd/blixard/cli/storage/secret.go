@@ -17,7 +17,7 @@ import (
 
 // SecretCmd is 'blixard secret'.
 type SecretCmd struct {
-	Create secretCreateCmd `cmd:"" help:"Store a secret from a file or from standard input."`
+	Create secretCreateCmd `cmd:"" help:"Create a secret from a file or from standard input."`
 	List   secretListCmd   `cmd:"" aliases:"ls" help:"List secrets and the VMs that use them. No command shows a value."`
 	Delete secretDeleteCmd `cmd:"" aliases:"rm" help:"Delete secrets that no VM uses."`
 }

@@ -14,7 +14,7 @@ import (
 
 // SnapshotCmd is 'blixard snapshot'.
 type SnapshotCmd struct {
-	Create  snapshotCreateCmd  `cmd:"" help:"Take a snapshot of a VM. The VM is paused during the snapshot."`
+	Create  snapshotCreateCmd  `cmd:"" help:"Create a snapshot of a VM, which is paused meanwhile."`
 	Get     snapshotGetCmd     `cmd:"" help:"Show a snapshot."`
 	List    snapshotListCmd    `cmd:"" aliases:"ls" help:"List snapshots."`
 	Restore snapshotRestoreCmd `cmd:"" help:"Revert a VM to a snapshot. Later changes are lost."`

@@ -32,10 +32,10 @@ type VolumeCmd struct {
 	Import  volumeImportCmd  `cmd:"" help:"Copy a directory, a tar archive or a volume of Docker into a volume."`
 	Export  volumeExportCmd  `cmd:"" help:"Copy the files of a volume to a directory, a tar archive or a volume of Docker."`
 	Update  volumeUpdateCmd  `cmd:"" help:"Change the size of a volume, its number of copies, or the schedule of its backups."`
-	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
-	Check   volumeCheckCmd   `cmd:"" help:"Check or repair the ext4 file system of a volume, or of a disk of a VM."`
-	Verify  volumeVerifyCmd  `cmd:"" help:"Compare the copies of a volume. Fails if they differ."`
-	Repair  volumeRepairCmd  `cmd:"" help:"Keep the version of one host where the copies of a volume differ."`
+	Recover volumeRecoverCmd `cmd:"" group:"After damage or a loss:" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
+	Check   volumeCheckCmd   `cmd:"" group:"After damage or a loss:" help:"Check or repair the ext4 file system of a volume, or of a disk of a VM."`
+	Verify  volumeVerifyCmd  `cmd:"" group:"After damage or a loss:" help:"Compare the copies of a volume. Fails if they differ."`
+	Repair  volumeRepairCmd  `cmd:"" group:"After damage or a loss:" help:"Keep the version of one host where the copies of a volume differ."`
 	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses. 'blixard disk restore' brings one back from the trash."`
 	Prune   volumePruneCmd   `cmd:"" docker:"" help:"Delete the unnamed volumes that no VM uses."`
 	Rm      volumeDeleteCmd  `cmd:"" hidden:"" docker:"" names:"" help:"Delete volumes that no VM uses, and their content."`

@@ -6,27 +6,29 @@ import (
 
 // Cmd is 'blixard vm'.
 type Cmd struct {
-	Create   createCmd   `cmd:"" help:"Create and start a VM."`
-	Get      getCmd      `cmd:"" help:"Show a VM."`
-	List     listCmd     `cmd:"" aliases:"ls" help:"List VMs."`
-	Start    StartCmd    `cmd:"" help:"Start stopped VMs."`
-	Stop     StopCmd     `cmd:"" help:"Shut down VMs. A VM that does not shut down is killed after its stop timeout."`
-	Restart  RestartCmd  `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
-	Pause    PauseCmd    `cmd:"" help:"Pause VMs."`
-	Resume   ResumeCmd   `cmd:"" help:"Resume paused VMs."`
-	Migrate  migrateCmd  `cmd:"" help:"Move VMs to another host."`
-	Update   updateCmd   `cmd:"" help:"Change a VM's spec. Most changes take effect at the next start."`
-	Rollback rollbackCmd `cmd:"" help:"Return a VM to an earlier spec."`
-	Unshare  unshareCmd  `cmd:"" help:"Stop a VM, copy the paths of the host that it mounts into disks, and start it again."`
-	Build    buildCmd    `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
-	History  historyCmd  `cmd:"" help:"Show earlier specs of a VM."`
-	Diff     diffCmd     `cmd:"" help:"Compare the specs and packages of two generations of a VM."`
-	Key      keyCmd      `cmd:"" help:"Show the public SSH host key and the age recipient of a NixOS VM."`
-	Clone    cloneCmd    `cmd:"" help:"Create a VM from a snapshot."`
-	Delete   deleteCmd   `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
-	Console  consoleCmd  `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
-	Explain  explainCmd  `cmd:"" help:"Explain why a VM is on its host, or why it has none."`
-	Render   renderCmd   `cmd:"" help:"Write the flake of a NixOS spec to a directory (-o DIR). Works offline."`
+	List    listCmd    `cmd:"" aliases:"ls" help:"List all VMs and their hosts, also stopped ones."`
+	Get     getCmd     `cmd:"" help:"Show a VM."`
+	Explain explainCmd `cmd:"" help:"Explain why a VM is on its host, or why it doesn't run."`
+	Create  createCmd  `cmd:"" help:"Create and start a VM, also from a flake or a disk image."`
+	Update  updateCmd  `cmd:"" help:"Change the memory, CPUs, image, ports, ... of a VM."`
+	Migrate migrateCmd `cmd:"" help:"Move VMs to another host."`
+	Console consoleCmd `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
+	Start   StartCmd   `cmd:"" help:"Start stopped VMs."`
+	Stop    StopCmd    `cmd:"" help:"Shut down VMs, or kill them after their stop timeout."`
+	Restart RestartCmd `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
+	Pause   PauseCmd   `cmd:"" help:"Pause VMs."`
+	Resume  ResumeCmd  `cmd:"" help:"Resume paused VMs."`
+	Clone   cloneCmd   `cmd:"" help:"Create a VM from a snapshot."`
+	Unshare unshareCmd `cmd:"" help:"Copy a VM's paths of the host into disks, with a restart."`
+	Delete  deleteCmd  `cmd:"" help:"Delete VMs and their disks. Volumes are kept by default."`
+
+	History  historyCmd  `cmd:"" group:"Specs:" help:"Show earlier specs of a VM."`
+	Diff     diffCmd     `cmd:"" group:"Specs:" help:"Compare two specs of a VM, and their packages."`
+	Rollback rollbackCmd `cmd:"" group:"Specs:" help:"Return a VM to an earlier spec. Its data are unchanged."`
+
+	Build  buildCmd  `cmd:"" group:"NixOS:" help:"Wait for the Nix build of VMs, or rebuild them."`
+	Key    keyCmd    `cmd:"" group:"NixOS:" help:"Show the public SSH host key and the age recipient of a VM."`
+	Render renderCmd `cmd:"" group:"NixOS:" help:"Write the flake of a spec to a directory (-o DIR), offline."`
 }
 
 // LongHelp has the help texts that don't fit in the line of their flag.

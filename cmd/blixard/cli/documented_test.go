@@ -18,6 +18,7 @@ var (
 	consoleBlock = regexp.MustCompile("(?s)```console\n(.*?)```")
 	codeBlock    = regexp.MustCompile("(?s)```.*?```")
 	codeSpan     = regexp.MustCompile("`[^`\n]+`")
+	twoWords     = regexp.MustCompile(`^[a-z]+ [a-z][a-z-]*( |$)`)
 	prompt       = regexp.MustCompile(`^(?:[a-z0-9]+)?\$ `)
 	assignment   = regexp.MustCompile(`^[A-Za-z_]+=`)
 )
@@ -124,6 +125,9 @@ func TestDocumentedCommandsParse(t *testing.T) {
 			text := strings.Trim(span, "`")
 			if !strings.HasPrefix(text, "blixard ") && clitest.FindSubcommand(root, strings.Fields(text + " x")[0]) == nil {
 				continue
+			}
+			if twoWords.MatchString(text) && !strings.HasPrefix(text, "blixard ") {
+				text = "blixard " + text // so that the second word must be a command, too
 			}
 			for _, wrong := range clitest.WrongAdvice(root, nil, text) {
 				t.Errorf("%s: %s: %s", page, span, wrong)

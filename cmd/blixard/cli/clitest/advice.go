@@ -45,6 +45,7 @@ func anyHasFlag(n *kong.Node, flag string) bool {
 
 var (
 	flagWord            = regexp.MustCompile(`^--?[a-z][a-z0-9-]*`)
+	commandWord         = regexp.MustCompile(`^[a-z][a-z-]*$`)
 	trailingPunctuation = regexp.MustCompile(`[,;:.)'"]+$`)
 )
 
@@ -120,21 +121,27 @@ func (r *adviceReader) readCommand() *kong.Node {
 	return command
 }
 
-// checkSubcommand reports the current word if it follows "blixard GROUP", because readCommand has not found
-// it in that group. start is the index of the group's first word.
+// checkSubcommand reports the current word if it follows "blixard" or "blixard GROUP", because readCommand has not found
+// it there. start is the index of the group's first word.
 func (r *adviceReader) checkSubcommand(command *kong.Node, start int) {
 	followsProgram := start > 0 && trimOpening(r.words[start-1]) == "blixard"
-	isGroup := command != r.root && !r.isComplete(command)
-	if !followsProgram || !isGroup {
+	if !followsProgram || r.isComplete(command) {
 		return
 	}
 	if r.at == len(r.words) || endsPhrase(r.words[r.at-1]) {
 		return
 	}
 
-	if word := r.words[r.at]; !strings.HasPrefix(word, "-") {
-		r.reportf("there is no command %q", command.FullPath()+" "+word)
+	word := trailingPunctuation.ReplaceAllString(r.words[r.at], "")
+	if strings.HasPrefix(word, "-") {
+		return
 	}
+
+	// The program's name is also followed by a version or a placeholder, and help is not part of the grammar.
+	if command == r.root && (word == "help" || !commandWord.MatchString(word)) {
+		return
+	}
+	r.reportf("there is no command %q", command.FullPath()+" "+word)
 }
 
 // readArguments checks the flags of a complete command, and stops at the last word of its command line.

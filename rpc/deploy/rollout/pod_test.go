@@ -200,19 +200,26 @@ func TestPartialDeploysOfAPod(t *testing.T) {
 	a.Recreate = RecreateIfChanged
 	b.Recreate = RecreateIfChanged
 	f := shop(a, b)
-	c.expect(only("b", f), Options{}, "+data +a-pod up:a-pod/b")
-	c.expect(only("a", f), Options{}, "fetch:i restart:a-pod up:a-pod/a up:a-pod/b")
+	c.expect(only("b", f), Options{}, "+data +b-pod up:b-pod/b")
+	c.expect(only("a", f), Options{}, "fetch:i restart:b-pod up:b-pod/a up:b-pod/b")
 	c.expect(f, Options{}, "")
 
 	a.Spec.GetImage().User = "new"
 	b.Spec.GetImage().User = "new"
 	c.deploy(only("a", f))
-	if image := c.container("a-pod/a").Spec.GetImage(); image.Recreations != 1 {
+	if image := c.container("b-pod/a").Spec.GetImage(); image.Recreations != 1 {
 		t.Errorf("the changed container keeps its layer: %v", image)
 	}
-	if image := c.container("a-pod/b").Spec.GetImage(); image.User != "" || image.Recreations != 0 {
+	if image := c.container("b-pod/b").Spec.GetImage(); image.User != "" || image.Recreations != 0 {
 		t.Errorf("the skipped container has changed: %v", image)
 	}
+}
+
+func TestPodIsNotNamedAfterAServiceWithoutReplicas(t *testing.T) {
+	c := newFake(t, 1)
+	idle := service("a", "i", "data")
+	idle.Replicas = new(uint32(0))
+	c.expect(shop(idle, service("b", "i", "data")), Options{}, "+data +b-pod up:b-pod/b")
 }
 
 func TestStoppedServiceJoinsAPodAndStartsAlone(t *testing.T) {

@@ -51,7 +51,7 @@ func (p *Plan) regroupSet(set *serviceSet) error {
 		next.formers = append(next.formers, old.VMs...)
 		old.unit().supersede()
 		if len(old.VMs) > 0 {
-			addOnce(&p.Notes, "The services that enter or leave a pod are down until their new VM has started, and no rollback undoes that.")
+			addOnce(&p.Notes, "%s enters or leaves a pod, so it is down until its new VM has started. No rollback undoes that.", old.Name)
 		}
 	}
 	return nil
@@ -137,7 +137,7 @@ func (p *Plan) namePod(g *Group) error {
 	}
 
 	const maxStem = 40 // leaves space for the name of the project
-	first := Shorten(g.set.services[0].Name, maxStem) + "-pod"
+	first := Shorten(p.namesakeOf(g.set), maxStem) + "-pod"
 	name := first
 	for number := 2; findGroup(others, name) != nil; number++ {
 		name = fmt.Sprint(first, number)
@@ -150,6 +150,14 @@ func (p *Plan) namePod(g *Group) error {
 	}
 	pod.record.Pod = true
 	return nil
+}
+
+// namesakeOf returns the first service of a set that gets a container in this deploy. A set also has the services of
+// inactive profiles, whose names a user would not expect.
+func (p *Plan) namesakeOf(set *serviceSet) string {
+	selected := filter(set.services, func(s *sharer) bool { return slices.Contains(p.Project.Services, s.Service) })
+	withContainer := find(selected, func(s *sharer) bool { return s.replicaCount() > 0 })
+	return cmp.Or(withContainer, set.services[0]).Name
 }
 
 // checkOneVersion refuses to give a container a shared volume of which its replica still has its own version, from

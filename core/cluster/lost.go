@@ -255,11 +255,11 @@ func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node, fitsElsewhere bo
 	case node.Host.Off:
 		return why + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"
 	case !node.Lost && record.WaitsForHost(vm):
-		why += fmt.Sprintf("; the VM has its %s there, so it is not started elsewhere", localDataOf(vm))
+		why += fmt.Sprintf("; the VM's %s are on %s, so no other host starts it", localDataOf(vm), node.Name)
 		if s.isFencedFor(node, vm) {
 			return why
 		}
-		return why + ", and may still run there"
+		return why + ", and it may still run on " + node.Name
 	case lease == logv1.LeaseClass_LEASE_CLASS_NONE:
 		return why + "; the VM may still run there, and no lease ends it" + confirmAdvice
 	case !node.Lost && lease == logv1.LeaseClass_LEASE_CLASS_LONG:

@@ -89,7 +89,7 @@ func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 	silent := text.HostSilent.With("ant", base.since("ant"))
 	confirm := "; if its machine is off, 'blixard node confirm-off ant' ends the wait"
 	lost := silent + ", and was removed as lost"
-	kept := clauses(silent, "the VM has its disks there, so it is not started elsewhere")
+	kept := clauses(silent, "the VM's disks are on ant, so no other host starts it")
 	until := func(why, clock string) string { // the windows are 23.8 s and 4405.5 s
 		return clauses(why, "the VM may still run there until its lease has certainly expired") + ", " + text.AboutTime.With("1970-01-01 "+clock+" UTC")
 	}
@@ -102,9 +102,9 @@ func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 		{nil, replace, leaseShort, until(silent, "01:00:24") + ", and starts on another host then" + confirm},
 		{nil, replace, leaseLong, silent + "; the VM may still run there until the long lease has expired" + confirm},
 		{nil, replace, leaseNone, silent + "; the VM may still run there, and no lease ends it" + confirm},
-		{nil, wait, leaseLong, kept + ", and may still run there"},
+		{nil, wait, leaseLong, kept + ", and it may still run on ant"},
 		{fields{"Host.EpochState": epochFencedLong}, wait, leaseLong, kept},
-		{fields{"Host.EpochState": epochFencedLong}, wait, leaseNone, kept + ", and may still run there"},
+		{fields{"Host.EpochState": epochFencedLong}, wait, leaseNone, kept + ", and it may still run on ant"},
 		{fields{"Host.EpochState": epochOff}, wait, leaseNone, kept},
 		{fields{"Host.Off": true}, wait, leaseLong, silent + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"},
 		{fields{"Lost": true}, wait, leaseLong, until(lost, "02:13:26") + ", and stays stopped then" + confirm},

@@ -127,7 +127,7 @@ func TestStoppedContainerReservesNoSpaceOnEitherHost(t *testing.T) {
 	wantEqual(t, s.reservedMiB("bee"), 0)
 
 	s.setFreeDisk("bee", 22)
-	s.refuseWith(startOp("web"), "23 are needed")
+	s.refuseWith(startOp("web"), "23 MiB are needed")
 	s.setFreeDisk("bee", 23)
 	s.accept(startOp("web"))
 	wantEqual(t, s.reservedMiB("bee"), 23)

@@ -46,7 +46,7 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 		f.Capacity = small
 		f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}}
 	})
-	is(string(vocab.NoHostCan), "no host can run it: n1 has only 0 vCPUs, and 1 are needed, has only 32 MiB of memory, and 64 are needed")
+	is(string(vocab.NoHostCan), "no host can run it: n1 has only 0 vCPUs, and 1 are needed, has only 32 MiB of memory, and 64 MiB are needed")
 }
 
 // A VM gets the reason NoHostCan if it is larger than every host, or needs a missing label or

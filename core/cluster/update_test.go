@@ -187,7 +187,7 @@ func TestInvalidUpdateChangesNothing(t *testing.T) {
 	smaller.GetNixos().Disks[0].SizeBytes = 80 << 20
 	wantEqual(t, s.ignore(updateCmd("web", smaller)).Error.GetReason(), text.DiskShrinks.Name)
 	s.refuseWith(updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
-	s.refuseWith(updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
+	s.refuseWith(updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 MiB are needed")
 	s.refuseWith(rollbackCmd("web", 0), "has no earlier spec")
 	s.refuseWith(pinsCmd(strings.Repeat("3", 64)), "does not have the file")
 	if !proto.Equal(before, s.VM("web")) {

@@ -165,8 +165,8 @@ func TestVolumeDeletionWaitsForHost(t *testing.T) {
 	s := storageScene(t)
 	s.accept(volumeOp("data", 400, "n2"))
 	n := s.NodeByName("n2").Id
-	s.refuseWith(volumeOp("more", 601, "n2"), "n2 has 600 MiB of free disk space, and 601 are needed")
-	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 1001}, "n2 has 600 MiB of free disk space, and 601 are needed")
+	s.refuseWith(volumeOp("more", 601, "n2"), "n2 has 600 MiB of free disk space, and 601 MiB are needed")
+	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 1001}, "n2 has 600 MiB of free disk space, and 601 MiB are needed")
 	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 399}, "can't be reduced")
 	s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 500})
 	s.reportInventory(s.nameOf(n), 1)

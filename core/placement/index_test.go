@@ -267,7 +267,7 @@ func TestTreeIsBalanced(t *testing.T) {
 }
 
 func TestReasonDescribesOldestHosts(t *testing.T) {
-	const each = "no host can run it: each of n1, n2 and 14 more has only 4 MiB of memory, and 5 are needed"
+	const each = "no host can run it: each of n1, n2 and 14 more has only 4 MiB of memory, and 5 MiB are needed"
 	n := schedule.Requirements{Resources: schedule.Resources{MemoryMiB: 5}, Accept: []schedule.HypervisorOption{{ID: 1}}}
 	for hosts, want := range map[uint64]string{16: each, 17: each + "; and others", 100: each + "; and others"} {
 		x, all := newIndexOfHosts(hosts)

@@ -463,6 +463,16 @@ func (l *Loss) HasOnlyDirectory(name string) bool {
 	return vm.GetSpec().GetProcess() != nil
 }
 
+// EmptiedDisks returns the names of the own disks that a VM with the fate RestartsEmpty has.
+func (l *Loss) EmptiedDisks(name string) (disks []string) {
+	for _, hold := range l.before.VM(name).GetVolumes() {
+		if hold.OwnDisk != "" {
+			disks = append(disks, hold.OwnDisk)
+		}
+	}
+	return disks
+}
+
 // Ties returns all that ties a VM of the forecast to its host.
 func (l *Loss) Ties(name string) []*blixardv1.HostTie { return l.before.Ties(l.before.VM(name)) }
 

@@ -83,10 +83,10 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		}, "can't pass the device a to a VM: up", false},
 		{func(h *Host, n *Requirements) { n.MilliCPU += 500 }, "has 800 free vCPUs, and 800.5 are", false},
 		{func(h *Host, n *Requirements) { n.MilliCPU += 1000; h.Empty = true }, "has only 800 vCPUs, and 801 are", true},
-		{func(h *Host, n *Requirements) { h.Used.MemoryMiB = 6000 }, "has 0 MiB of free memory, and 3000 are", false},
-		{func(h *Host, n *Requirements) { n.MemoryMiB++; h.Empty = true }, "has only 3000 MiB of memory, and 3001 are", true},
-		{func(h *Host, n *Requirements) { n.DiskMiB++ }, "has 40000 MiB of free disk space, and 40001 are", false},
-		{func(h *Host, n *Requirements) { n.DiskMiB++; h.Empty = true }, "has only 40000 MiB of disk space, and 40001 are", true},
+		{func(h *Host, n *Requirements) { h.Used.MemoryMiB = 6000 }, "has 0 MiB of free memory, and 3000 MiB are", false},
+		{func(h *Host, n *Requirements) { n.MemoryMiB++; h.Empty = true }, "has only 3000 MiB of memory, and 3001 MiB are", true},
+		{func(h *Host, n *Requirements) { n.DiskMiB++ }, "has 40000 MiB of free disk space, and 40001 MiB are", false},
+		{func(h *Host, n *Requirements) { n.DiskMiB++; h.Empty = true }, "has only 40000 MiB of disk space, and 40001 MiB are", true},
 	} {
 		h, n := exactFit()
 		c.change(h, n)

@@ -173,8 +173,8 @@ func TestObstaclesExplainThemselves(t *testing.T) {
 		"does not have the label gpu=yes",
 		"has the label zone=a, not b",
 		"has 0.5 free vCPUs, and 1 are needed",
-		"has 24 MiB of free memory, and 512 are needed",
-		"has 0 MiB of free disk space, and 1 are needed",
+		"has 24 MiB of free memory, and 512 MiB are needed",
+		"has 0 MiB of free disk space, and 1 MiB are needed",
 	}
 	var got []string
 	for _, o := range Obstacles(nil, h, need) {

@@ -146,7 +146,7 @@ var (
 	NodeWithoutRole = define("NodeWithoutRole", "a node must be a server, a host, or both", "")
 	NotBuiltByNix   = define("NotBuiltByNix", "the VM %[1]s is not built by Nix", "nothing needs to be built for it")
 	NotEnoughDisk   = define("NotEnoughDisk",
-		"%[1]s has %[2]s MiB of free disk space, and %[3]s are needed",
+		"%[1]s has %[2]s MiB of free disk space, and %[3]s MiB are needed",
 		"use a smaller size or another host, or free disk space")
 	NotFound         = define("NotFound", "%[1]q does not exist", "")
 	NotInitialised   = define("NotInitialised", "the cluster is not initialised", "run 'blixard cluster init'")
@@ -165,10 +165,10 @@ var (
 	RejoinAsHost       = define("RejoinAsHost",
 		"the cluster has %[1]s servers, which is the limit",
 		"start the node with --role host, and repeat 'blixard cluster rejoin'")
-	RejoinMember = define("RejoinMember", "the node and this cluster are both of generation %[1]s",
+	RejoinMember = define("RejoinMember", "the cluster has not been restored since the node last joined it",
 		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server")
 	RejoinUnknown = define("RejoinUnknown",
-		"the restored cluster has no node %[1]s of generation %[2]s",
+		"the restored cluster has no record of the old node %[1]s",
 		"the node is not a host, joined after the backup, or was removed. Run 'blixard node invite' on a server, "+
 			"and the line that it prints on the node. The node keeps its disks")
 	RequestIDExpired = define("RequestIDExpired",

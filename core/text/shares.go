@@ -39,8 +39,8 @@ var (
 	AddCopies             = define("AddCopies", "'blixard vm update %[1]s --copies 2 --now' adds a second one", "")
 )
 
-const adviceOnInterface = "label the hosts that have the same network ('blixard node label HOST net=lan'), " +
-	"and require that label (--require net=lan, or require.net in blixard.vms)"
+const adviceOnInterface = "give the hosts in that network any label ('blixard node label HOST net=lan'), " +
+	"and require it (--require net=lan, or the flake's blixard.vms.NAME.require)"
 
 // adviceOnImport has the VM as its first argument.
 const adviceOnImport = "'blixard vm unshare %[1]s' copies the data of an existing VM into disks"

@@ -67,7 +67,7 @@ func TestUnknownReasonKeepsItsSentences(t *testing.T) {
 }
 
 func TestNodeAddressMayBeEmpty(t *testing.T) {
-	for address, want := range map[string]string{"ant:2": "from generation 7, at ant:2", "": "from generation 7, without a network address"} {
+	for address, want := range map[string]string{"ant:2": "a machine from before the restore, at ant:2", "": "a machine from before the restore, without a network address"} {
 		if got := Sentence(NodeReadmitted.With(7, NodeAddress(address))); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}

@@ -29,7 +29,7 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	}
 
 	voters := countVoters(nodes)
-	return fmt.Sprintf("There is no quorum: %d of %d voting servers must run and reach each other. "+
+	return fmt.Sprintf("There is no quorum: at least %d of the %d voting servers must run and reach each other. "+
 		"Check the network between them and their disks, and start the missing servers. "+
 		"Until then, nothing can be changed, and VMs are suspended or killed when their leases end.",
 		voters/2+1, voters) + describeSlowDisks(st, nodes)
@@ -130,7 +130,7 @@ func describeQuorum(c census) string {
 		return fmt.Sprintf("There is a quorum of %d servers, of which %d respond; %s leads. %s",
 			c.voters, c.voters-len(c.absent), c.leader, describeAbsence(c.absent, c.voters))
 	}
-	return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", c.voters, c.leader, (c.voters-1)/2)
+	return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d of them.", c.voters, c.leader, (c.voters-1)/2)
 }
 
 // describeAbsence returns how many more voters may fail, when some are absent.

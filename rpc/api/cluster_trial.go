@@ -112,6 +112,8 @@ func (j trialJudge) ofVolume(volume *logv1.ClusterVolume) (blixardv1.TrialResult
 		return trialFailed, "has no backup; 'blixard cluster accept-disks --empty " + j.view.ShownVolumeName(volume) + "' continues without its data"
 	case !volume.IsTried:
 		return trialSkipped, "got no data from the trial"
+	case !isUnpopulated && volume.Disk == bootspec.WritableLayerDisk:
+		return trialBack, "has the container's files outside its volumes, with the right checksums"
 	case !isUnpopulated:
 		return trialBack, "has its data, with the right checksums"
 	case text.PopulateFailed.Matches(message):

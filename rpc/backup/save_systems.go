@@ -24,7 +24,7 @@ func (d *draft) asBuilt(vm *logv1.VM) *logv1.VM {
 		return vm
 	}
 
-	d.warnf("the backup has the generation %d, because the newest one is not built", earlier.SpecGeneration)
+	d.warnf("the backup has an earlier spec of the VM (generation %d), because the newest one is not built", earlier.SpecGeneration)
 	earlier = vmspec.WithDataPoliciesOf(earlier, vm)
 	vm = logv1.Shallow(vm)
 	vm.SpecGeneration = earlier.SpecGeneration

@@ -36,8 +36,8 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 	for _, g := range describedGroups(p) {
 		item := describeService(p, g)
 		if blocked := Blocked(g); blocked != nil {
-			item.Effect = blocked.Outcome.NoHostReason
-			if item.Effect == "" {
+			item.Effect = "no host can run it: " + blocked.Outcome.NoHostReason
+			if blocked.Outcome.NoHostReason == "" {
 				item.Effect = "refused: " + blocked.Outcome.Refusal.GetMessage()
 			}
 		}
@@ -90,9 +90,14 @@ func describeResource(req proto.Message) *blixardv1.DeployItem {
 
 	volume, isVolume := req.(interface{ GetSpec() *blixardv1.VolumeSpec })
 	if isVolume && volume.GetSpec().GetSizeBytes() > 0 {
-		item.Differences = []string{describeSize(volume.GetSpec().SizeBytes)}
+		item.Differences = []string{"up to " + describeSize(volume.GetSpec().SizeBytes)}
 	} else if vocab.StateOf(item) == vocab.ItemRemoved {
 		item.Effect = "delete"
+	}
+
+	created, _ := req.(*blixardv1.CreateVolumeRequest)
+	if directory := created.GetAnnotations()[rollout.DirectoryAnnotation]; directory != "" {
+		item.Effect = "for the directory " + directory
 	}
 	return item
 }
@@ -224,23 +229,22 @@ func hosts(vms []*rollout.Change) string {
 func describeCPUsAndMemory(written *blixardv1.VMSpec) string {
 	spec := vmspec.WithDefaultSize(written)
 	if bootspec.GrowthMiB(spec) > 0 {
-		return fmt.Sprintf("%d vCPU, %d to %d MiB", spec.Vcpus, bootspec.ReservedMiB(spec), spec.MemoryMiB())
+		return fmt.Sprintf("%d vCPU, %d to %d MiB RAM", spec.Vcpus, bootspec.ReservedMiB(spec), spec.MemoryMiB())
 	}
-	return fmt.Sprintf("%d vCPU, %d MiB", spec.Vcpus, spec.MemoryMiB())
+	return fmt.Sprintf("%d vCPU, %d MiB RAM", spec.Vcpus, spec.MemoryMiB())
 }
 
 func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string, effect string) {
 	spec := vms[0].Spec
 	size := describeCPUsAndMemory(spec)
 	if spec.Copies > 1 {
-		size += fmt.Sprintf(", %d copies", spec.Copies)
+		size += fmt.Sprintf(", data on %d hosts", spec.Copies)
 	}
 
-	effect = hosts(vms)
+	effect = "start " + describePlace(g, vms)
 	if len(vms) > 1 {
 		effect = fmt.Sprintf("%d replicas %s", len(vms), describePlace(g, vms))
-	} else if spec.GetImage() == nil || g.Pod != nil {
-		effect = "start " + describePlace(g, vms)
+		size = "each " + size
 	}
 	if g.TakeOver != nil {
 		effect += " with the files of " + g.TakeOver.Directory
@@ -277,8 +281,12 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 		effects = append(effects, fmt.Sprint("delete ", len(t.deleted), describeDisks(p, t.deleted[0])))
 	}
 	if len(t.moved) > 0 {
-		differences = append(differences, "hosts")
-		effects = append(effects, describeMoves(t.moved))
+		moves := describeMoves(t.moved)
+		if len(t.restarted) > 0 {
+			moves = "then " + moves
+		}
+		differences = append(differences, diffHosts(t.moved)...)
+		effects = append(effects, moves)
 	}
 
 	hasTemporary := len(g.VMs) > len(t.kept)+len(t.created)+len(t.deleted)
@@ -286,6 +294,13 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 		effects = append(effects, "a temporary replica starts first")
 	}
 	return differences, strings.Join(effects, "; ")
+}
+
+func diffHosts(moved []*rollout.Change) (list []string) {
+	for _, c := range moved {
+		list = append(list, "host "+arrow(c.Before.GetStatus().GetNode(), c.Move.Node))
+	}
+	return list
 }
 
 func describeMoves(vms []*rollout.Change) string {
@@ -372,7 +387,7 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	} else if c.NewImage {
 		list = append(list, "another image for "+cmp.Or(newImage, "a container"))
 	}
-	list = append(list, diffFields(old, c.Spec)...)
+	list = append(list, diffFields(withDefaultsShown(old, c), c.Spec)...)
 	list = append(list, diffPackages(g, c)...)
 	if c.Retag {
 		list = append(list, "labels")
@@ -391,6 +406,24 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		return nil
 	}
 	return []string{"configuration"}
+}
+
+// withDefaultsShown returns old with the defaults that the new spec of a VM replaces, so that a plan shows "copies 1 → 2"
+// instead of "copies none → 2".
+func withDefaultsShown(old *blixardv1.VMSpec, c *rollout.Change) *blixardv1.VMSpec {
+	shown := proto.CloneOf(old)
+
+	copyCount := max(c.Before.GetEffectiveSpec().GetCopies(), 1)
+	if old.Copies == 0 && c.Spec.Copies > copyCount {
+		shown.Copies = copyCount
+	}
+
+	// Without copies, a VM with disks waits by default.
+	isReplaced := c.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	if old.OnHostLoss == 0 && isReplaced && copyCount == 1 {
+		shown.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
+	return shown
 }
 
 // diffFields returns the fields in which two specs differ, except the image and the source of a flake.

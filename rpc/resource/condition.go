@@ -139,7 +139,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return w.failRestore()
 	case len(w.Importing) > 0 && w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(status) == vocab.BuildFailed:
 		cause, remedy := abi.CutRemedy(status.Message)
-		return w.failWaitBecause("has not got its new disks", cause, cmp.Or(remedy, "blixard logs --build NAME"))
+		return w.failWaitBecause("still uses its shares instead of disks", cause, cmp.Or(remedy, "blixard logs --build NAME"))
 	}
 
 	// A VM starts with an earlier spec if its newest one can't be built. That is enough, unless the change has asked

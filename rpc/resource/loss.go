@@ -14,13 +14,14 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // maxExplained limits the VMs of one loss for which all hosts are compared.
 const maxExplained = 32
 
 var lossMessages = map[rehearse.Reason]string{
-	rehearse.OneCopy:       "the disks have one copy",
+	rehearse.OneCopy:       "no other host has a copy of the disks",
 	rehearse.OnlyDirectory: "the directory of a process is only on its host; a VM that comes from 'blixard vm create --on-host-loss replace' gets an empty one elsewhere",
 	rehearse.NoInSyncCopy:  "no remaining host has an in-sync copy of the disks",
 	rehearse.Share:         "the VM uses a directory of its host that is not declared with 'blixard serve --shared-path'",
@@ -66,6 +67,9 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		if vm.Reason == rehearse.OneCopy || vm.Reason == rehearse.Share {
 			addTies(converted, forecast.Ties(vm.Name))
 		}
+		if vm.Fate == rehearse.RestartsEmpty {
+			converted.Message = describeEmptied(forecast.EmptiedDisks(vm.Name))
+		}
 		if vm.Delay != 0 {
 			converted.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))
 		}
@@ -80,6 +84,14 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: address.Address, Target: address.To, BlockedPorts: address.BlockedPorts})
 	}
 	return out
+}
+
+// describeEmptied returns what a VM loses with some of its own disks. A container without data has only its writable layer.
+func describeEmptied(disks []string) string {
+	if slices.Equal(disks, []string{bootspec.WritableLayerDisk}) {
+		return "only the files in volumes stay"
+	}
+	return "on_host_loss is replace, so these disks start empty: " + strings.Join(disks, ", ")
 }
 
 // addTies adds the ties of a VM that waits for its data. They replace the message, unless that has said it all.

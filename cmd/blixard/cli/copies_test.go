@@ -171,7 +171,7 @@ func TestRunGivesCopiesToNewVolumes(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	c.addImage()
 	c.wantProgress("run -d --name db --network none --size 64m --copies 2 -v pgdata:/data postgres:17", "n2 (42%)", "db starts on n2 with all its data.\ndb$")
-	c.want("volume list", `\ANAME +SIZE +FILLED +COPIES +USED BY.*\npgdata +20Gi +- +n1 \(writer\), n2 +db .*\n\z`)
+	c.want("volume list", `\ANAME +SIZE +FILLED +COPIES ON +USED BY.*\npgdata +20Gi +- +n1 \(writer\), n2 +db .*\n\z`)
 	c.want("disk list", `^db +writable-layer +n1 \(writer\), n2 +ready`)
 }
 
@@ -187,7 +187,7 @@ func TestDiskListShowsTheKind(t *testing.T) {
 func TestUpdateOfCopiesAsksForOneRestart(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	c.want(c.createVM("--on-host-loss replace"), "!Copies")
-	c.want("vm update db --copies 2", "db needs one restart", "waits for that host")
+	c.want("vm update db --copies 2", "db needs one restart", "is down until that host returns")
 	c.want("disk list", `\AVM.*\ndb +root +n1 \(writer.*\n\z`)
 	c.want("vm restart db", "!needs one restart")
 	c.wantProgress("vm update db --copies 3", "(42%)", "!needs one restart", "starts on n2 or n3 with all its data$")

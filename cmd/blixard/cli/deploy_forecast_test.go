@@ -29,7 +29,7 @@ func (c *copyCluster) writeProject(vms ...string) string {
 func TestDeployPlanRehearsesTheLossOfEachHost(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	plan := c.writeProject("name: db, volumes: [{volume: data, mount_point: /data}]", "name: web, replicas: 2, depends_on: {db: healthy}")
-	c.want(plan, "^db survives the loss of a host: its data have 2 copies", "^web survives .* with a new writable layer")
+	c.want(plan, "^db survives the loss of a host: it restarts elsewhere, because its data are on 2 hosts", "^web survives .* loses any files outside its volumes")
 	c.want(plan+" --copies 1", "^db would not survive the loss of its host", "^db is tied to its host by disks with one copy: --copies 2",
 		"^web survives .* but it needs db")
 
@@ -54,7 +54,7 @@ func TestEachForecastCountsTheOtherVMsOfTheHost(t *testing.T) {
 	c.want("node uncordon n1")
 	create("first", "--memory 1200 --copies 2")
 	create("second", "--memory 1200 --copies 2")
-	c.want("cluster rehearse --lose n1", "finds no host: second")
+	c.want("cluster rehearse --lose n1", "would find no host: second")
 
 	// On a busy machine, a call may end before the survey.
 	const maxTries = 40

@@ -6,6 +6,15 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
+func TestRehearseNamesTheDisksThatStartEmpty(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want("node cordon n2 n3")
+	c.want("vm create cache --kernel sha256:" + c.AnnounceKernel().Digest + " --network none --disk name=scratch,size=8 --on-host-loss replace")
+	c.want("node uncordon n2 n3")
+
+	c.want("rehearse --lose n1", `^1 VM would run elsewhere .*: cache \(.* these disks start empty: scratch\)$`)
+}
+
 func TestRehearseShowsEachOutcome(t *testing.T) {
 	c := newCopyCluster(t, 3)
 	create := "vm create --kernel sha256:" + c.AnnounceKernel().Digest + " --network none "
@@ -23,16 +32,16 @@ func TestRehearseShowsEachOutcome(t *testing.T) {
 	c.want("node label n3 zone=b")
 
 	n1 := []string{
-		`^1 VM runs elsewhere after about 19 s and a boot$`, `^1 VM waits for n1: mail +the disks have one copy$`,
-		`^1 VM finds no host: big +needs 3 GiB; the largest suitable host, n., has \d+ MiB free$`, `are unavailable: data\.$`,
-		`^Hosts that can.t freeze VMs kill them .*: n1\. `, `^The servers keep their quorum\. The next loss of n2 or n3 would stop changes\.$`,
+		`^1 VM would run elsewhere after about 19 s and a boot$`, `^1 VM would be down until n1 returns: mail \(no other host has a copy of the disks\)$`,
+		`^1 VM would find no host: big \(needs 3 GiB; the largest suitable host, n., has \d+ MiB free\)$`, `would be unavailable: data\.$`,
+		`^Hosts that can.t freeze VMs kill them .*: n1\. `, `^The other machines would keep working, unless n2 or n3 failed too\.$`,
 	}
 	c.want("cluster rehearse --lose n1", n1...)
 	c.want("cluster rehearse --lose zone=a", n1...)
 	c.want("cluster rehearse --lose n1 -o name", `\Abig\nmail\n\z`)
 	c.want("cluster rehearse --lose n1 -o json", `"outcome": +"LOSS_OUTCOME_NO_HOST"`, `"survives": +false`)
 	c.want("cluster rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +19 s`, `continue with fewer copies: db/root`)
-	c.want("cluster rehearse --lose n2,n3", `^2 VMs on remaining hosts are killed within 15 s: big, web`, `^The servers lose their quorum`)
+	c.want("cluster rehearse --lose n2,n3", `^2 VMs would be killed on the remaining hosts within 15 s: big, web`, `^Too few servers would remain`)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose zone=any"), `^If zone=b is lost:$`)
 	c.want("cluster status", `^Rehearsal: the loss of n1 or n2 or n3 would leave up to 2 VMs down|is being rehearsed`)
@@ -45,7 +54,7 @@ func TestRehearseShowsEachOutcome(t *testing.T) {
 	c.want("vm update big --on-host-loss wait")
 	c.want("vm update other --on-host-loss wait")
 	c.want("vm update third --on-host-loss wait")
-	c.want("cluster rehearse --lose any", `\AAll VMs run again after the loss of any one of n1, n2, n3, except those with on_host_loss wait: big, mail, `)
+	c.want("cluster rehearse --lose any", `\AAll VMs would run again after the loss of any one of n1, n2, n3, except those with on_host_loss wait: big, mail, `)
 
 	c.run(failure.ExitNotFound, &trigger{}, "cluster rehearse --lose n9")
 	c.run(failure.ExitNotFound, &trigger{}, "cluster rehearse --lose zone=c")

@@ -355,7 +355,7 @@ func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 	open()
 	n1.paste(lines["rejoin"])
 	n1.refused(n2.invitation(), "already a member")
-	n1.follow(n1.refused(lines["rejoin"], "both of generation").next(0))
+	n1.follow(n1.refused(lines["rejoin"], "has not been restored since").next(0))
 	n2.paste(lines["confirm-off"] + " -y")
 }
 

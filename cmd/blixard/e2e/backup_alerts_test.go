@@ -150,7 +150,7 @@ func TestEnableKeepsEarlierSheet(t *testing.T) {
 	text := string(orPanic(os.ReadFile(sheet)))
 
 	c.Must("backup", "enable", "--keep-daily", "0")
-	c.Prints([]string{"Keeps 0 daily, 4 weekly", first}, "backup", "enable", "--schedule", "every 6h")
+	c.Prints([]string{"It keeps 0 daily, 4 weekly", first}, "backup", "enable", "--schedule", "every 6h")
 
 	orPanic(0, os.Rename(first, first+".away"))
 	c.Fails(failure.ExitConflict, []string{"has disappeared"}, "backup", "enable", first, "--sheet", sheet)

@@ -38,7 +38,7 @@ func TestDeletedBackupsFreeTheirSpace(t *testing.T) {
 
 	data := filepath.Join(repository, "data")
 	before := hostfs.Usage(data)
-	c.Prints([]string{"The repository has 6."}, "backup", "status")
+	c.Prints([]string{"The backups use 6."}, "backup", "status")
 
 	t.Log("nothing is deleted without consent, or after a mistake")
 	c.Fails(failure.ExitUsage, []string{"older", "needs a confirmation"}, "backup", "delete", "older")
@@ -85,7 +85,7 @@ func TestTargetThatRefusesDeletionsKeepsAllBackups(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"refuses deletions", "allow deletions on the target"}, "backup", "delete", "-y", "archive")
 	c.backUp()
 	c.awaitPruning()
-	c.Prints([]string{"Keeps all backups, because the repository refuses deletions", "The repository has 2."}, "backup", "status")
+	c.Prints([]string{"It keeps all backups, because the repository refuses deletions", "The backups use 2."}, "backup", "status")
 	c.wantNoAlerts()
 
 	c.Must("backup", "restore", "-y", "archive")

@@ -55,7 +55,7 @@ func TestBackupRestoreInPlace(t *testing.T) {
 	c.Must("restart", "db")
 	c.awaitOutput(`start 2\s*$`, "logs", "--no-saved", "db")
 
-	c.mustPrint([]string{"vm db", "n1 replaced", "Restarted once the data are copied: db"}, "backup", "restore", "shop")
+	c.mustPrint([]string{"vm db", "n1 replaced", "These VMs will restart with the restored data: db"}, "backup", "restore", "shop")
 	c.awaitOutput(`(?s)start 2.*start 2\s*$`, "logs", "--no-saved", "db")
 	c.AwaitOutput("db", "disk", "list", "--orphaned")
 	c.Must("deploy", dir, "--dry-run", "--exit-code")

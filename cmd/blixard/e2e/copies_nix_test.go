@@ -42,7 +42,7 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	var r *roamer
 	if isNew {
 		c.Fails(failure.ExitUsage, []string{`the VM keeps data in "mail", which can't have copies`}, "deploy", "-y", flake("copies = 2;", `{ source = "mail"; }`))
-		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB, 2 copies start on"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", `{ source = builtins.storeDir; }`))
+		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB RAM, data on 2 hosts start on"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", `{ source = builtins.storeDir; }`))
 		r = watchRoamer(c.Cluster)
 	} else {
 		c.Must("--timeout", "300s", "deploy", "-y", flake("", ""))

@@ -124,7 +124,7 @@ func TestDeployRollsBackFlakeVMWithDataOnRequest(t *testing.T) {
 	}
 	good := flake("booted", "")
 	c.Must("deploy", "-y", good)
-	c.Fails(failure.ExitError, []string{"db was rolled back to generation 1"}, "deploy", "-y", flake("emergency", `failureAction = "rollback";`))
+	c.Fails(failure.ExitError, []string{"db was rolled back to its previous spec (generation 1)"}, "deploy", "-y", flake("emergency", `failureAction = "rollback";`))
 
 	failed := c.Fails(failure.ExitError, []string{"db was not rolled back"}, "deploy", "-y", flake("emergency", ""))
 	c.runAdvised(c.printedBy(failed, rollbackCommand))

@@ -36,7 +36,7 @@ func TestDeployRollsBackGuestInEmergencyMode(t *testing.T) {
 	bad := c.projectFlake(guestLine("a", "emergency", "")+guestLine("b", "emergency", ""), sleepingLines...)
 	c.Fails(failure.ExitError, []string{
 		"VM a has not booted", "data.mount", "| [FAILED] Failed to mount /data.\n", "| You are in emergency mode.",
-		"a was rolled back to generation 1, and has booted on n1.", "b was not restarted, and has its earlier spec again",
+		"a was rolled back to its previous spec (generation 1), and has booted on n1.", "b was not restarted, and has its earlier spec again",
 	}, "deploy", "-y", bad)
 	c.expectStarts("a 3/3, b 3/1", "a", "b")
 	c.mustPrint([]string{"a unchanged b unchanged Nothing to change."}, "deploy", "-y", good)
@@ -119,7 +119,7 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 		return c.projectFlake(guestLine("a", boot, microvm), sleepingLines...)
 	}
 	c.Must("deploy", "-y", flake("booted", ""))
-	const back = "a was rolled back to generation"
+	const back = "a was rolled back to its previous spec"
 	// The console has the report of the earlier boot.
 	c.Fails(failure.ExitError, []string{"has not booted within 2s", "A start job is running", back}, "deploy", "-y", flake("hangs", ""), "--boot-timeout", "2s")
 	c.Fails(failure.ExitTimeout, []string{"A start job is running", back}, "deploy", "-y", flake("hangs", ""), "--timeout", "45s")

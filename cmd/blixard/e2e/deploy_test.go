@@ -58,7 +58,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	first := c.projectFlake(shop+db+mail+old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"the flake sets microvm.mem to 192, and the spec has 64"}, "vm", "create", "manual", "--flake", first+"#mail", "--memory", "64")
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
-	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start on n", "mail new 1 vCPU, 192 MiB start on n", "its boot can't be checked"}, "deploy", "-y", first)
+	c.mustPrint([]string{"db new 2 vCPU, 96 MiB RAM start on n", "mail new 1 vCPU, 192 MiB RAM start on n", "its boot can't be checked"}, "deploy", "-y", first)
 	c.Await("manual", time.Minute, "runs", runsGeneration(1))
 	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Spec.Priority != 7 || vm.Spec.RestartPolicy.String() != "RESTART_POLICY_ON_FAILURE" {
 		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)
@@ -73,7 +73,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart, because", "old no longer in the flake kept; --prune deletes it"}, "deploy", "-y", second)
 	expectStarts("db 1/1, mail 2/2, manual 1/1")
 	c.mustPrint([]string{"GENERATION 2 curl - 8.1 nginx 1.28.0 1.28.1 Runners:"}, "vm", "diff", "mail")
-	c.Fails(failure.ExitNotFound, []string{"no generation 9"}, "vm", "diff", "mail", "9")
+	c.Fails(failure.ExitNotFound, []string{"no spec with the generation 9"}, "vm", "diff", "mail", "9")
 
 	other := c.projectFlake(old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"--prune needs a name"}, "deploy", "-y", other, "--prune")

@@ -86,7 +86,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	leader.Start().Await()
 
 	r := c.Fails(failure.ExitPartial, []string{"n1 still runs keep", "--stop-local"}, "node", "drain", "--yes", "n1")
-	if !strings.Contains(r.out, "5 of 5 moved") || !strings.Contains(r.out, "Drained") {
+	if !strings.Contains(r.out, "5 of 5 VMs moved") || !strings.Contains(r.out, "Drained") {
 		t.Errorf("drained, it says:\n%s", r.out)
 	}
 	for _, name := range moves {
@@ -153,8 +153,8 @@ func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	big("b")
 	vm, _ := c.VM("a")
 	pid := c.Named(host).PIDOf(vm)
-	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node uncordon " + host}, "node", "drain", "--yes", host)
-	if out := c.Must("node", "get", host); !strings.Contains(out, "has 1096 MiB of free memory, and 3000 are needed") || !strings.Contains(out, "Draining") {
+	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 MiB are needed", "node uncordon " + host}, "node", "drain", "--yes", host)
+	if out := c.Must("node", "get", host); !strings.Contains(out, "has 1096 MiB of free memory, and 3000 MiB are needed") || !strings.Contains(out, "Draining") {
 		t.Errorf("node get:\n%s", out)
 	}
 	if c.Named(host).PIDOf(vm) != pid {
@@ -186,7 +186,7 @@ func TestDrainOfSeveralNodesMovesVMsOnce(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"--parallel 0 is out of range"}, "node", "drain", "--yes", "n1", "--parallel", "0")
 
 	out := c.Must("node", "drain", "--yes", "n2", "n1", "n2")
-	if strings.Count(out, "2 of 2 moved") != 2 {
+	if strings.Count(out, "2 of 2 VMs moved") != 2 {
 		t.Errorf("two nodes were drained:\n%s", out)
 	}
 	for _, name := range []string{"a", "b", "c", "d"} {
@@ -200,7 +200,7 @@ func TestDrainOfSeveralNodesMovesVMsOnce(t *testing.T) {
 
 	// The VMs of the last node have no target, and the output lists them.
 	r := c.Fails(failure.ExitPartial, []string{"n3 still runs a, b, c, d"}, "node", "drain", "--yes", "n3")
-	if !strings.Contains(r.out, "0 of 4 moved; no other host for a, b, c, d") {
+	if !strings.Contains(r.out, "0 of 4 VMs moved; no other host for a, b, c, d") {
 		t.Errorf("what is left is not listed: %s", r.out)
 	}
 	r = c.Run("node", "drain", "--yes", "n1", "n3")
@@ -233,7 +233,7 @@ func TestDrainRestartsAfterOneConsent(t *testing.T) {
 		t.Errorf("without consent, the nodes are\n%s", out)
 	}
 
-	c.expectOutput("2 of 2 moved", "node", "drain", "--yes", "n1")
+	c.expectOutput("2 of 2 VMs moved", "node", "drain", "--yes", "n1")
 	for _, name := range []string{"web", "db"} {
 		c.Await(name, time.Minute, "runs on n2", func(vm *logv1.VM, node string) bool {
 			return node == "n2" && vm.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING

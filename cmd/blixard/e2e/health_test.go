@@ -66,7 +66,7 @@ health:
 		t.Errorf("vm explain:\n%s", out)
 	}
 	if out := c.Must("events", "--vm", "web"); !strings.Contains(out, "VMUnhealthy") || !strings.Contains(out, "connection refused") ||
-		!strings.Contains(out, "VMFailed") || !strings.Contains(out, "attempt 1: Unhealthy: the health check failed 2 times in a row") || strings.Count(out, "VMCrashLoop") != 1 {
+		!strings.Contains(out, "VMFailed") || !strings.Contains(out, "the health check failed 2 times in a row") || !strings.Contains(out, "(Unhealthy, attempt 1)") || strings.Count(out, "VMCrashLoop") != 1 {
 		t.Errorf("events:\n%s", out)
 	}
 	// The reason for the restart stays visible while the VM runs again.

@@ -21,7 +21,7 @@ func TestCreateExplainsWhyVMDoesNotStart(t *testing.T) {
 	}
 	// A VM that is too large for every host is reported at once, and so is a label that no
 	// host has.
-	c.Fails(failure.ExitConflict, []string{"no host can run it", "has only 4096 MiB of memory, and 100000 are needed"},
+	c.Fails(failure.ExitConflict, []string{"no host can run it", "has only 4096 MiB of memory, and 100000 MiB are needed"},
 		"vm", "create", "huge", "--memory", "100000", "--process", "--", "/bin/true")
 	c.Fails(failure.ExitConflict, []string{"no host can run it", "does not have the label zone=mars"},
 		"vm", "create", "mars", "--require", "zone=mars", "--process", "--", "/bin/true")

@@ -252,7 +252,7 @@ func TestFirewallMovesFloatingAddress(t *testing.T) {
 	}
 	o.withoutSudo(others[0], o.awaitDoctor(others[0], "published +warning")[0])
 	o.awaitDoctor(others[0], "published +ok")
-	if out := o.Must("cluster", "rehearse", "--lose", open.Name); !strings.Contains(out, "moves to "+others[0].Name) {
+	if out := o.Must("cluster", "rehearse", "--lose", open.Name); !strings.Contains(out, "would move to "+others[0].Name) {
 		t.Errorf("the address does not move to the host that admits the port:\n%s", out)
 	}
 }

@@ -269,7 +269,7 @@ func (s *site) restoreFrom(sheetFile string) {
 	s.t.Cleanup(s.explainFailure)
 
 	s.say(s.Fails(0, nil, "cluster", "restore", "-y", sheetFile).String())
-	s.AwaitOutput("being copied from the backup", "cluster", "restore")
+	s.AwaitOutput("being restored to", "cluster", "restore")
 	s.cutPower(s.Node(1))
 	s.powerOn(s.Node(1))
 

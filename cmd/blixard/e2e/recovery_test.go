@@ -90,7 +90,7 @@ func TestRestoreFromSheetLosesNothingToFaults(t *testing.T) {
 	c.deleteMachines()
 
 	third := startEmptyMachine(t)
-	third.Fails(failure.ExitUsage, []string{"use --generation 1,"}, "cluster", "restore", sheet)
+	third.Fails(failure.ExitUsage, []string{"add --generation 1 for"}, "cluster", "restore", sheet)
 	putFile(t, filepath.Join(moved, "snapshots", strings.Repeat("0", 64)), strings.Repeat("damaged", 20))
 	third.Fails(failure.ExitConflict, []string{"may be the newest one"}, "cluster", "restore", "-y", sheet)
 	third.Fails(0, []string{"may be newer than these"}, "cluster", "restore", "-y", "--at", "today", sheet)
@@ -112,7 +112,7 @@ func TestRestoredVMsStartAsHostsJoin(t *testing.T) {
 	c := startEmptyMachine(t)
 	c.Must("cluster", "restore", "-y", sheet)
 	c.AwaitOutput("<boot boot>", "logs", "--no-saved", "first")
-	c.mustPrint([]string{"to a host that fits"}, "vm", "explain", "second")
+	c.mustPrint([]string{"a host with room for it"}, "vm", "explain", "second")
 	c.mustPrint([]string{"still lack their data: 1"}, "cluster", "status")
 
 	c.tls = old.tls // the token is back

@@ -56,7 +56,7 @@ func TestRestoreDialogueContinuesAfterInterruption(t *testing.T) {
 	bed := newTestbed(t)
 	n4 := bed.loseCluster()
 	dialogue := n4.openScreenOf(n4.Shell("blixard cluster restore last.backup"))
-	dialogue.expect("", `Restore it\?`)
+	dialogue.expect("", `Restore this configuration\?`)
 	token := dialogue.expect("y\n", `revoked-later .* id (\d+)`)[1]
 	dialogue.expect("revoke "+token+"\n", `is revoked`)
 	address := dialogue.expect("reviewed\n", `cluster rejoin (\S+)\s`)[1]

@@ -41,7 +41,7 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 	c.mustPrint([]string{"web-1 | version one web-2 | version one"}, "logs", "--project", "shop")
 
 	writeWorkers(t, dir, "bad", 2)
-	t.Log(c.Fails(failure.ExitError, []string{"| version bad", "web-1 was rolled back to generation 1"}, "deploy", "-y", dir))
+	t.Log(c.Fails(failure.ExitError, []string{"| version bad", "web-1 was rolled back to its previous spec (generation 1)"}, "deploy", "-y", dir))
 	c.expectStarts("web-1 3/3, web-2 1/1", "web-1", "web-2")
 	c.Fails(failure.ExitConflict, []string{"has no live share"}, "vm", "unshare", "web-1")
 
@@ -198,7 +198,7 @@ secrets: {key: {file: key.txt}}
 `
 	putFile(t, dir+"/compose.yaml", file)
 	putFile(t, dir+"/key.txt", "a")
-	c.mustPrint([]string{"app new debian:12 n1, 1 vCPU, 64 MiB", "Reads " + dir + "/key.txt", "migrate has run on n1"}, "deploy", "-y", dir)
+	c.mustPrint([]string{"app new debian:12 start on n1, 1 vCPU, 64 MiB", "The deploy reads " + dir + "/key.txt", "migrate has run on n1"}, "deploy", "-y", dir)
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
 	putFile(t, dir+"/compose.yaml", strings.Replace(file, ", /cache", "", 1))
 	c.Fails(failure.ExitConflict, []string{"unnamed volume of app at /cache"}, "deploy", dir)
@@ -214,7 +214,7 @@ secrets: {key: {file: key.txt}}
 	c.Must("vm", "unshare", "app")
 	c.awaitOutput(`^abb$`, "exec", "app", "cat", "/notes/log")
 	c.Fails(failure.ExitConflict, []string{"live share"}, "project", "rollback", dir)
-	c.mustPrint([]string{"app survives the loss of a host: its data have 2 copies"}, "deploy", dir)
+	c.mustPrint([]string{"app survives the loss of a host: it restarts elsewhere, because its data are on 2 hosts"}, "deploy", dir)
 	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
 	c.Await("app", time.Minute, "has copies", func(vm *logv1.VM, _ string) bool { return vm.Spec.Copies == 2 })
 	c.Prints([]string{"can take over with all its data"}, "vm", "explain", "app")

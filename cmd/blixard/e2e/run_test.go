@@ -143,7 +143,7 @@ func checkShell(c *Cluster, image string) {
 func checkWebServer(c *Cluster, image string) {
 	t := c.t.(*testing.T)
 	port := strconv.Itoa(freePort(t))
-	if r := c.Run("run", "-d", "--name", "web", "-p", port+":80", "--stop-timeout", "2m", image); r.out != "web\n" || !strings.Contains(r.err, "web waits for that host") {
+	if r := c.Run("run", "-d", "--name", "web", "-p", port+":80", "--stop-timeout", "2m", image); r.out != "web\n" || !strings.Contains(r.err, "web stays off until that host returns") {
 		t.Fatal(r)
 	}
 	s := c.openScreen("exec", "-it", "web", "bash")

@@ -39,7 +39,7 @@ func TestTwoHostsAndArmVoteSurviveEachLoss(t *testing.T) {
 	compose := filepath.Join(t.TempDir(), "compose.yaml")
 	const project = "name: notes\nservices:\n  db: {image: %q, command: sleep infinity, mem_limit: 128m, volumes: ['data:/data']}\nvolumes: {data: {}}\n"
 	orPanic(0, os.WriteFile(compose, fmt.Appendf(nil, project, image), 0o644))
-	c.atVote.Prints([]string{"its data have 2 copies"}, "deploy", "--yes", "-f", compose)
+	c.atVote.Prints([]string{"its data are on 2 hosts"}, "deploy", "--yes", "-f", compose)
 	c.atVote.Prints([]string{"amd64"}, "image", "get", image)
 	c.atVote.Must("image", "load", "-i", tinyImage("/imported").writeLayout(t), "--name", "imported")
 

@@ -112,7 +112,7 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 	putFile(t, dir+"/compose.yaml", "services: {app: {"+service+", volumes: ['./conf:/conf']}}")
 	putFile(t, dir+"/conf/a", "one")
 
-	consequences := []string{"your edits of conf don't reach the service", "writes don't reach conf or your own backups"}
+	consequences := []string{"app: ./conf is", "don't reach its volume", "your own backups of it go stale"}
 	c.mustPrint(consequences, "deploy", dir, "--copies", "2")
 	c.mustPrint(consequences, "deploy", dir)
 
@@ -126,7 +126,7 @@ func TestPlanExplainsCopiedDirectoryAndItsRemediesWork(t *testing.T) {
 
 	const live = "services: {app: {%s, volumes: ['./conf:/conf'], %s}, reader: {%[1]s, volumes: ['./conf:/conf:ro'], %[2]s}}"
 	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, ""))
-	c.mustPrint([]string{"app and reader share", "reader: conf is in the volume"}, "deploy", dir)
+	c.mustPrint([]string{"app and reader share", "reader: ./conf is in the volume"}, "deploy", dir)
 	putFile(t, dir+"/compose.yaml", fmt.Sprintf(live, service, "x-blixard: {live: [/conf]}"))
 	c.env = remote
 	c.Fails(failure.ExitUsage, []string{"can't be a live share"}, "deploy", dir)

@@ -126,7 +126,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	if r := c.Run("node", "remove", host.Name); r.code == 0 || !strings.Contains(r.String(), "still has volumes (1)") {
 		t.Error(r)
 	}
-	if r := c.Run("volume", "create", "huge", "--size", "60000000", "--node", host.Name); r.code == 0 || !strings.Contains(r.String(), "MiB of free disk space, and 6000000 are needed") {
+	if r := c.Run("volume", "create", "huge", "--size", "60000000", "--node", host.Name); r.code == 0 || !strings.Contains(r.String(), "MiB of free disk space, and 6000000 MiB are needed") {
 		t.Error(r)
 	}
 	c.Must("volume", "delete", "-y", "fixed")

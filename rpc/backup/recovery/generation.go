@@ -30,9 +30,13 @@ func chooseState(backups []*logv1.BackupSummary, generation uint64) (chosen *log
 	newestFirst := slices.SortedFunc(maps.Values(last), func(a, b *logv1.BackupSummary) int { return b.Time.AsTime().Compare(a.Time.AsTime()) })
 	chosen = newestFirst[0]
 	for _, other := range newestFirst[1:] {
-		warnings = append(warnings, fmt.Sprintf("the cluster was restored before, and these data are from its generation %d. "+
-			"If that was a mistake, use --generation %d, which %s has last saved at %s UTC",
-			chosen.Generation, other.Generation, other.Server, other.Time.AsTime().Format(time.DateTime)))
+		warnings = append(warnings, fmt.Sprintf("the cluster was restored before, so there are several series of backups. This one was %s. "+
+			"If that restore was a mistake, add --generation %d for the series that was %s",
+			describeLastSave(chosen), other.Generation, describeLastSave(other)))
 	}
 	return chosen, warnings
+}
+
+func describeLastSave(state *logv1.BackupSummary) string {
+	return fmt.Sprintf("last saved by %s at %s UTC", state.Server, state.Time.AsTime().Format(time.DateTime))
 }

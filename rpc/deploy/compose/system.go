@@ -70,7 +70,7 @@ func (c converter) convertSystemPath(at specfile.Position, mount types.ServiceVo
 	case keepsPath && slices.Contains(guestDevices, mount.Source):
 		c.addDevice(mount.Source)
 	case keepsPath && slices.Contains(kernelPaths, mount.Source):
-		c.noteNoEffect(at, ownKernel+", and does not need "+mount.Source+" of this machine")
+		c.Notes = append(c.Notes, fmt.Sprintf("%s: the mount of %s is left out, because %s", at, mount.Source, ownKernel))
 	default:
 		return false
 	}

@@ -17,8 +17,8 @@ func (p *Plan) noteClients() {
 	}
 
 	var reachedByIPv6 []*blixardv1.PortForward
-	for _, g := range p.Groups {
-		if g.Spec == nil || g.IsPod() || len(g.VMs) == 0 {
+	for _, g := range p.Services() {
+		if g.Spec == nil || len(g.VMs) == 0 {
 			continue
 		}
 
@@ -87,7 +87,7 @@ func (p *Plan) describeClients(name string, spec *blixardv1.VMSpec, ports []*bli
 		return ""
 	}
 	if withRoot == 0 {
-		return name + " sees all clients with a private address of a host, because no host routes with root."
+		return name + " sees a private address instead of those of its clients, because no host runs Blixard's network as root."
 	}
 
 	note := name + " sees the addresses of the clients that connect to a host where it runs; "

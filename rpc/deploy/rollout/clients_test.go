@@ -24,7 +24,7 @@ func TestPlanSaysWhatServiceSeesOfItsClients(t *testing.T) {
 		{name: "one host", hosts: 1, mode: root, address: "0.0.0.0"},
 		{name: "loopback", hosts: 2, mode: root, address: "127.0.0.1"},
 		{name: "IPv6", hosts: 1, mode: root, want: "sees IPv6 clients with a private address"},
-		{name: "no root", hosts: 1, mode: rootless, want: "web sees all clients with a private address"},
+		{name: "no root", hosts: 1, mode: rootless, want: "web sees a private address instead"},
 		{name: "two hosts", hosts: 2, mode: root, want: "private address. If it needs the real ones, 'blixard address update 192.0.2.50 --service shop/web'"},
 		{name: "host mode", hosts: 2, mode: root, hostMode: true, want: "other hosts refuse them"},
 		{name: "followed", hosts: 2, mode: root, followed: "shop/web", want: "192.0.2.50 follows it"},
@@ -42,6 +42,18 @@ func TestPlanSaysWhatServiceSeesOfItsClients(t *testing.T) {
 		if !strings.Contains(notes, c.want) || strings.Contains(notes, "clients") != (c.want != "") {
 			t.Errorf("%s: the notes are %q, want %q", c.name, notes, c.want)
 		}
+	}
+}
+
+func TestPlanSaysWhichClientsAServiceInAPodSees(t *testing.T) {
+	cluster := newFake(t, 1)
+	cluster.Nodes[0].Status.NetworkMode = blixardv1.NetworkMode_NETWORK_MODE_ROOTLESS
+	web := service("web", "w:1", "data")
+	web.Spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 80, GuestPort: 80}}}}
+
+	notes := strings.Join(cluster.planOf(shop(web, service("worker", "w:1", "data"))).Notes, "\n")
+	if !strings.Contains(notes, "web sees a private address") {
+		t.Errorf("the notes are %q", notes)
 	}
 }
 

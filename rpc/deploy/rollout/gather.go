@@ -14,6 +14,14 @@ import (
 // OnlyMovesVolumes reports whether a rollout would only make those moves. The caller must then plan again.
 func (p *Plan) OnlyMovesVolumes() bool { return len(p.gathered) > 0 }
 
+// GatheredVMs returns the names of the VMs that such a plan moves.
+func (p *Plan) GatheredVMs() (names []string) {
+	for _, c := range p.gathered {
+		names = append(names, c.Name)
+	}
+	return names
+}
+
 // planGathering replaces the refusal of a pod whose volumes are on several hosts by the moves that end it.
 func (p *Plan) planGathering(pod *Change) {
 	// The cluster compares only volumes. A host that a share or the pod's own disk requires leaves it without any.

@@ -47,7 +47,7 @@ func (p *Plan) warnOfNewAccess(service string, old, spec *blixardv1.VMSpec) {
 	// The scripts are a part of the system, and a plan can't see them before the build. So each other system counts.
 	isSameSystem := vmspec.SameSystem(old.GetFlake(), spec.GetFlake()) && proto.Equal(old.GetNixos(), spec.GetNixos())
 	if isNix(spec) && !isSameSystem && !p.Options.Rollback {
-		addOnce(&p.Warnings, "%s is a NixOS VM, whose configuration can run scripts on its host, outside of the VM.", service)
+		addOnce(&p.Warnings, "%s is a NixOS VM, whose configuration can run commands on its host. Deploy it only if you trust its authors.", service)
 	}
 
 	granted := hostAccessOf(old)
@@ -119,7 +119,7 @@ func describePathAccess(hostPath string, isReadOnly bool) string {
 func networkAccessOf(spec *blixardv1.VMSpec) (abilities []string) {
 	config := spec.GetFlake().GetConfig()
 	for _, name := range slices.Concat(config.GetHostInterfaces(), config.GetHostLinks()) {
-		addOnce(&abilities, "is attached to the interface %s of its host", name)
+		addOnce(&abilities, "is attached to the interface %s of its host, which Blixard does not filter", name)
 	}
 	for _, nic := range flatten(spec).Interfaces {
 		if tap := nic.GetTap(); tap != nil {

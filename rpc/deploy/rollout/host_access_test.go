@@ -53,13 +53,13 @@ func TestPlanWarnsOfNewAccessToTheHost(t *testing.T) {
 		"a share in a written pod":   {after: `pod {containers {name: "a" ` + writesShare + `}}`, want: "can write /srv"},
 		"a device":                   {after: plainImage + `devices {kind: "gpu"}`, want: "gpu"},
 		"a check of another machine": {after: plainImage + `health {http {host: "192.0.2.1" port: 80}}`, want: "192.0.2.1"},
-		"NixOS modules":              {after: `nixos {}`, want: "scripts"},
+		"NixOS modules":              {after: `nixos {}`, want: "commands"},
 		"a disk of the host":         {before: `nixos {}`, after: `nixos {disks {path: "/dev/sda"}}`, want: "can write /dev/sda"},
-		"a disk of the VM":           {before: `nixos {}`, after: `nixos {disks {path: "db.img"}}`, want: "scripts"},
+		"a disk of the VM":           {before: `nixos {}`, after: `nixos {disks {path: "db.img"}}`, want: "commands"},
 		"a tap":                      {before: `nixos {}`, after: `nixos {} interfaces {tap {bridge: "br0"}}`, want: "br0"},
 		"QEMU's NAT":                 {before: `nixos {}`, after: `nixos {} interfaces {user {}}`, want: "loopback"},
-		"a flake":                    {after: plainFlake, want: "scripts"},
-		"an update of a flake":       {before: plainFlake, after: `flake {store_path: "b"}`, want: "scripts"},
+		"a flake":                    {after: plainFlake, want: "commands"},
+		"an update of a flake":       {before: plainFlake, after: `flake {store_path: "b"}`, want: "commands"},
 		"the same system":            {before: plainFlake, after: plainFlake + " vcpus: 2"},
 		"a path in a flake":          {before: plainFlake, after: `flake {config {mounts {source: "/srv"}}}`, want: "/srv"},
 		"a device in a flake":        {before: plainFlake, after: `flake {config {pci_devices: "0000:01:00.0"}}`, want: "0000:01:00.0"},
@@ -74,7 +74,7 @@ func TestPlanWarnsOfNewAccessToTheHost(t *testing.T) {
 
 			// Another system has a warning of its own, before those of its paths and devices.
 			plan := c.planOf(projectWith(t, test.after))
-			if len(plan.Warnings) == 2 && strings.Contains(plan.Warnings[0], "scripts") {
+			if len(plan.Warnings) == 2 && strings.Contains(plan.Warnings[0], "commands") {
 				plan.Warnings = plan.Warnings[1:]
 			}
 			wantWarning(t, plan, test.want)

@@ -323,7 +323,7 @@ func (c *Change) stoppedContainers() (names []string) {
 
 func (p *Plan) notePod(g *Group) {
 	if g.set != nil {
-		addOnce(&p.Notes, "The pod %s is one VM, because %s.", g.VMs[0].Name, strings.Join(g.set.reasons, ", and "))
+		addOnce(&p.Notes, "The services in %s run in one VM (a pod) and restart together, because %s.", g.VMs[0].Name, strings.Join(g.set.reasons, ", and "))
 	}
 
 	var awaited []string
@@ -331,7 +331,7 @@ func (p *Plan) notePod(g *Group) {
 		addOnce(&awaited, "%s", dependency.Service)
 	}
 	if len(awaited) > 0 {
-		addOnce(&p.Notes, "All containers of %s start after %s.", g.VMs[0].Name, listNames(awaited))
+		addOnce(&p.Notes, "All services in %s start after %s, because a depends_on applies to the whole pod.", g.VMs[0].Name, listNames(awaited))
 	}
 
 	for _, service := range g.PodServices {

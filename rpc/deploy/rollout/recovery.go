@@ -98,7 +98,7 @@ func (r *Rollout) resumeDisplaced(s *schedule) {
 }
 
 func (r *Rollout) adviceAfterFailedStart(c *Change) string {
-	advice := "correct the source, and deploy again"
+	advice := "correct the project's files, and deploy again"
 	switch {
 	case c.VM().isAddedReplica():
 	case len(r.vms[c].seen.GetStatus().GetBoot().GetFailedUnits()) > 0: // the guest chooses the names, so they are not part of a command

@@ -105,7 +105,7 @@ func TestRepairThatLeavesItsUnitFailedIsRolledBack(t *testing.T) {
 	c.failUnit("web")
 
 	c.rollOut(shop(service("web", "w:2")), Options{}, breakage{fails: true})
-	c.wantEvent("was rolled back to generation 1")
+	c.wantEvent("was rolled back to its previous spec (generation 1)")
 }
 
 func TestVMThatFailsAfterItsCheckFailsTheDeploy(t *testing.T) {

@@ -116,7 +116,7 @@ func (p *Plan) planEarlierContainers(pod *Change) {
 func (p *Plan) planEarlierGeneration(c *Change) error {
 	from := p.generation(c.Before, c.record.From)
 	if from == nil {
-		return refuseFor(GenerationIsGone, "deploy the earlier source instead", "the VM %s no longer has its generation %d", c.Name, c.record.From)
+		return refuseFor(GenerationIsGone, "deploy the earlier source instead", "the VM %s no longer has its previous spec (generation %d)", c.Name, c.record.From)
 	}
 	if err := checkKeepsStorage(c.Name, c.Before.Spec, from.Spec); err != nil {
 		return err

@@ -544,7 +544,7 @@ func (r *Rollout) judgeStability(t task, vm *progress, nowMs int64) bool {
 	}
 
 	if r.vms[t.VM()].reverted {
-		r.report(t.Change, "was rolled back to generation %d, and %s", t.VM().record.From, r.describeStart(t.Change, "is "))
+		r.report(t.Change, "was rolled back to its previous spec (generation %d), and %s", t.VM().record.From, r.describeStart(t.Change, "is "))
 	} else {
 		r.reportFailedSwitch(t.Change, vm.seen)
 		r.report(t.Change, "%s", r.describeStart(t.Change, ""))

@@ -125,12 +125,12 @@ func (c *Change) grownSize(service *Group, memory MemoryRange, hosts []*blixardv
 
 // noteFullReservation explains what a host that can't overcommit means for a service.
 func (p *Plan) noteFullReservation(spec *blixardv1.VMSpec, host *blixardv1.Node) {
-	const cause = "The host %s can't overcommit memory without the cgroup memory controller, "
+	const cause = "because Blixard can't use the cgroup memory controller on %s."
 	switch {
 	case spec.MemoryBytes == 0:
-		addOnce(&p.Notes, cause+"so a service without a limit gets 512 MiB; x-blixard.default_memory changes that.", host.Name)
+		addOnce(&p.Notes, "Each service without a mem_limit gets a fixed 512 MiB, "+cause, host.Name)
 	case bootspec.GrowthMiB(spec) > 0:
-		addOnce(&p.Notes, cause+"so a service reserves its whole limit there.", host.Name)
+		addOnce(&p.Notes, "Each service reserves its whole memory limit, "+cause, host.Name)
 	}
 }
 

@@ -45,8 +45,8 @@ func TestComposeServiceGetsTheSizeThatItsFileOmits(t *testing.T) {
 		{name: "a large reservation is not a limit", written: between(4096, 0), want: between(4096, 8192)},
 		{name: "the key", key: between(256, 1024), want: between(256, 1024)},
 		{name: "the flag overrides the key", key: between(256, 1024), flag: between(64, 4096), want: between(64, 4096)},
-		{name: "a host can't overcommit", hasPlainHost: true, note: "gets 512 MiB"},
-		{name: "the key applies there too", hasPlainHost: true, key: between(256, 1024), want: between(256, 1024), note: "its whole limit"},
+		{name: "a host can't overcommit", hasPlainHost: true, note: "a fixed 512 MiB"},
+		{name: "the key applies there too", hasPlainHost: true, key: between(256, 1024), want: between(256, 1024), note: "its whole memory limit"},
 	}
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {

@@ -209,7 +209,7 @@ const maxSeparateNotes = 3
 func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 	keepsQuorum := func(f *blixardv1.HostLossForecast) bool { return f.Reason != string(rehearse.NoQuorum) }
 	if len(forecasts) > 0 && !slices.ContainsFunc(forecasts, keepsQuorum) {
-		p.Notes = append(p.Notes, "No service would survive the loss of its host: "+whyNoQuorum(forecasts[0])+".")
+		p.Notes = append(p.Notes, "No service would survive the loss of its host: "+p.whyNoQuorum(forecasts[0])+".")
 		return
 	}
 
@@ -236,7 +236,7 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 		case lost != nil && len(lost.Ties) > 0:
 			tied = append(tied, g.Name)
 		case lost != nil:
-			add(lost.Name, "would not survive the loss of its host: "+explainLoss(byVM[lost.Name]))
+			add(lost.Name, "would not survive the loss of its host: "+p.explainLoss(byVM[lost.Name]))
 		case first != nil:
 			predicate := "survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
 			if name := p.lostDependency(g, isLost); name != "" {
@@ -283,16 +283,19 @@ func (p *Plan) lostDependency(g *Group, isLost func(*Change) bool) string {
 	return ""
 }
 
-func whyNoQuorum(forecast *blixardv1.HostLossForecast) string {
-	if len(forecast.AbsentNodes) == 0 {
-		return "that needs three servers and two hosts"
+func (p *Plan) whyNoQuorum(forecast *blixardv1.HostLossForecast) string {
+	switch machines := len(p.cluster.Nodes); {
+	case len(forecast.AbsentNodes) > 0:
+		return "the servers would have no quorum, because there is no response from " + strings.Join(forecast.AbsentNodes, ", ")
+	case machines < quorumMachines:
+		return fmt.Sprintf("that needs three machines, and the cluster has %d", machines)
 	}
-	return "the servers would have no quorum, because there is no response from " + strings.Join(forecast.AbsentNodes, ", ")
+	return "that needs three machines that vote, and two that run VMs; see 'blixard node list'"
 }
 
-func explainLoss(forecast *blixardv1.HostLossForecast) string {
+func (p *Plan) explainLoss(forecast *blixardv1.HostLossForecast) string {
 	if rehearse.Reason(forecast.Reason) == rehearse.NoQuorum {
-		return whyNoQuorum(forecast)
+		return p.whyNoQuorum(forecast)
 	}
 	return forecast.Message
 }
@@ -300,11 +303,11 @@ func explainLoss(forecast *blixardv1.HostLossForecast) string {
 func explainSurvival(c *Change, forecast *blixardv1.HostLossForecast) string {
 	switch {
 	case forecast.NewDisks && RunsImages(c.Spec):
-		return "it starts elsewhere with a new writable layer"
+		return "it starts elsewhere, and loses any files outside its volumes"
 	case forecast.NewDisks:
-		return "it starts elsewhere with new disks"
+		return "it starts elsewhere, and its disks start empty"
 	case c.copyCount() > 1:
-		return fmt.Sprintf("its data have %d copies", c.copyCount())
+		return fmt.Sprintf("it restarts elsewhere, because its data are on %d hosts", c.copyCount())
 	}
 	return "it starts elsewhere"
 }

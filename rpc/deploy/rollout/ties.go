@@ -99,7 +99,7 @@ func (c *Change) adviseImport(tie *blixardv1.HostTie) string {
 		for _, other := range filter(c.Ties, (*blixardv1.HostTie).GetImportable) {
 			flags = append(flags, "--unshare "+vmspec.ShellWord(other.Subject))
 		}
-		return "add " + strings.Join(flags, " ") + " to copy the data into disks"
+		return "to copy the data into disks of the VM, deploy with " + strings.Join(flags, " ")
 	}
 
 	// The command finds only what the VM has already.

@@ -80,9 +80,9 @@ func TestPlanListsARemedyOnce(t *testing.T) {
 func TestAdviceOfAPlanWorksInItsSituation(t *testing.T) {
 	inShare := &blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/my db"}}}
 	for want, change := range map[string]func(*Service){
-		"after the deploy, unshare it": func(*Service) {},
-		`add --unshare "/srv/my db"`:   func(db *Service) { db.TakeOver = &blixardv1.TakeOver{Node: "n1"} },
-		"does not work for replicas":   func(db *Service) { db.Replicas = new(uint32(2)) },
+		"after the deploy, unshare it":       func(*Service) {},
+		`deploy with --unshare "/srv/my db"`: func(db *Service) { db.TakeOver = &blixardv1.TakeOver{Node: "n1"} },
+		"does not work for replicas":         func(db *Service) { db.Replicas = new(uint32(2)) },
 	} {
 		db := flakeWithConfig("db", inShare)
 		change(db)

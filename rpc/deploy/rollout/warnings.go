@@ -133,7 +133,7 @@ func (p *Plan) reportUse(c *Change, kind string, used projectResource, isNew boo
 	if isOfOtherProject && isNew {
 		addOnce(&p.Warnings, "%s gets the %s %s of the project %s.", c.group.Name, kind, used.GetName(), owner)
 	} else if !p.includesResource(used) {
-		addOnce(&p.Notes, "%s uses the %s %s, which is not part of the project.", c.group.Name, kind, used.GetName())
+		addOnce(&p.Notes, "%s uses the %s %q, which is not part of the project.", c.group.Name, kind, used.GetName())
 	}
 }
 

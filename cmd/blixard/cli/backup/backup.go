@@ -57,8 +57,8 @@ func (c *listCmd) Run(cli *cmdclient.Client) error {
 	}
 
 	table := output.Table{
-		Head: []string{"ID", "TIME", "KIND", "NAME", "PROJECT", "DATA", "ADDED"},
-		Wide: []string{"READ", "VOLUMES", "CLUSTER", "NOTES"},
+		Head: []string{"ID", "TIME", "KIND", "NAME", "PROJECT", "SIZE"},
+		Wide: []string{"UPLOADED", "READ", "VOLUMES", "CLUSTER", "NOTES"},
 	}
 	for _, backup := range list.Backups {
 		id := fmt.Sprintf("%.8s", backup.Id)

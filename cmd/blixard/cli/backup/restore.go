@@ -262,7 +262,7 @@ func planTable(plan *blixardv1.RestorePlan) output.Table {
 	}
 
 	if vms := plan.GetRestartedVms(); len(vms) > 0 {
-		table.Notes = append(table.Notes, "Restarted once the data are copied: "+strings.Join(vms, ", "))
+		table.Notes = append(table.Notes, "These VMs will restart with the restored data: "+strings.Join(vms, ", "))
 	}
 	if networks := plan.GetNetworks(); len(networks) > 0 {
 		table.Notes = append(table.Notes, "New networks: "+strings.Join(networks, ", "))
@@ -317,7 +317,7 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 
 	fmt.Fprintln(cli.Err, "Restored.")
 	if hasOrphans {
-		fmt.Fprintln(cli.Err, "The replaced data stay until you delete them: blixard disk list --orphaned")
+		fmt.Fprintln(cli.Err, "The data from before the restore are kept too: 'blixard disk list --orphaned' shows them.")
 	}
 	if len(stopped) > 0 {
 		fmt.Fprintln(cli.Err, "These VMs stay stopped until you start them: blixard start "+strings.Join(stopped, " "))

@@ -30,7 +30,7 @@ func RestoreDisk(cli *cmdclient.Client, disk *blixardv1.OrphanedDisk, target, pr
 	effects := []string{output.OneLine(fmt.Sprintf("%s exists. Its present data become an orphaned disk, and it gets those that %s has kept since %s (%s).",
 		target, disk.Node, output.Date(disk.OrphanTime), disk.Reason))}
 	if vms := plan.GetRestartedVms(); len(vms) > 0 {
-		effects = append(effects, "Restarted once the data are copied: "+strings.Join(vms, ", "))
+		effects = append(effects, "These VMs will restart with the restored data: "+strings.Join(vms, ", "))
 	}
 	if err := cli.RequireConsent("Restore?", effects); err != nil {
 		return err

@@ -35,7 +35,7 @@ func (c *statusCmd) Run(cli *cmdclient.Client) error {
 			return nil
 		}
 		if size := status.RepositorySize; size != nil {
-			fmt.Fprintf(cli.Out, "The repository has %s, as of %s.\n", output.Bytes(size.SizeBytes), output.Date(size.MeasureTime))
+			fmt.Fprintf(cli.Out, "The backups use %s, as of %s.\n", output.Bytes(size.SizeBytes), output.Date(size.MeasureTime))
 		}
 		printGaps(cli.Out, status)
 		cluster.PrintAlerts(cli.Out, status.Alerts)
@@ -79,12 +79,12 @@ func describeSettings(status *blixardv1.BackupStatus) string {
 	}
 
 	keep := settings.Retention
-	kept := fmt.Sprintf("Keeps %d daily, %d weekly and %d monthly backups, and all of the last %s.",
+	kept := fmt.Sprintf("It keeps %d daily, %d weekly and %d monthly backups, and every backup of the last %s.",
 		keep.GetDaily(), keep.GetWeekly(), keep.GetMonthly(), output.Count(int(keep.GetHours()), "hour"))
 	if status.RefusesDeletions {
-		kept = "Keeps all backups, because the repository refuses deletions."
+		kept = "It keeps all backups, because the repository refuses deletions."
 	}
-	return fmt.Sprintf("%s (%s): the cluster and all volumes. %s\n%s", when, settings.TimeZone, kept, place)
+	return fmt.Sprintf("%s (%s), Blixard backs up all volumes and the cluster's configuration. %s\n%s", when, settings.TimeZone, kept, place)
 }
 
 // printGaps prints what a user might wrongly rely on.
@@ -102,8 +102,8 @@ func printGaps(to io.Writer, status *blixardv1.BackupStatus) {
 
 func subjectTable(subjects []*blixardv1.BackupSubject) output.Table {
 	table := output.Table{
-		Head: []string{"KIND", "NAME", "STATE", "BACKUP", "AGE", "READ", "ADDED", "NEXT"},
-		Wide: []string{"SCHEDULE", "VOLUMES"},
+		Head: []string{"KIND", "NAME", "STATE", "LAST BACKUP", "AGE", "NEXT"},
+		Wide: []string{"READ", "UPLOADED", "SCHEDULE", "VOLUMES"},
 	}
 	for _, subject := range subjects {
 		var id, age, read, added, next string
@@ -117,8 +117,8 @@ func subjectTable(subjects []*blixardv1.BackupSubject) output.Table {
 			next = output.Date(subject.DueTime)
 		}
 		table.AddRow(nameOf(subject),
-			kindName(subject.Kind), subject.Name, stateOf(subject), id, age, read, added, next,
-			subject.Schedule, strings.Join(subject.Volumes, ","))
+			kindName(subject.Kind), subject.Name, stateOf(subject), id, age, next,
+			read, added, subject.Schedule, strings.Join(subject.Volumes, ","))
 
 		if warning := subject.Saved.GetMessage(); warning != "" {
 			table.Notes = append(table.Notes, nameOf(subject)+": "+output.OneLine(warning))

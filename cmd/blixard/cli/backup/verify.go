@@ -53,7 +53,7 @@ func (c *verifyCmd) Run(cli *cmdclient.Client) error {
 			return err
 		}
 
-		fmt.Fprintln(cli.Err, "All data were read, and have the right checksums.")
+		fmt.Fprintln(cli.Err, "All data of these backups were read, and have the right checksums.")
 		if !c.SkipFileSystems {
 			if err := verifyDisks(cli, plan, id); err != nil {
 				return err
@@ -68,7 +68,7 @@ func (c *verifyCmd) Run(cli *cmdclient.Client) error {
 			if err != nil {
 				return err
 			}
-			fmt.Fprintln(cli.Err, output.OneLine(item.OriginalName), result+".")
+			fmt.Fprintln(cli.Err, "The test VM for", output.OneLine(item.OriginalName), result+".")
 		}
 		return printData(cli, plan)
 	})
@@ -77,7 +77,7 @@ func (c *verifyCmd) Run(cli *cmdclient.Client) error {
 // verifyVM starts an isolated VM, and returns what it has shown. The VM keeps running, because the next one may need it.
 func verifyVM(cli *cmdclient.Client, item *blixardv1.RestoreItem) (result string, _ error) {
 	if !item.Starts {
-		return "did not run at its backup, and was not started", nil
+		return "was not started, because the original did not run at its backup", nil
 	}
 
 	cli.RenewTimeout(verifyTimeout)

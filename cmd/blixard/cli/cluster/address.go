@@ -102,7 +102,7 @@ func withdrawAddress(cli *cmdclient.Client, address *blixardv1.Address) error {
 }
 
 func addressTable(list ...*blixardv1.Address) output.Table {
-	table := output.Table{Head: []string{"ADDRESS", "PHASE", "NODE", "SERVICE", "MOVED", "AGE", "MESSAGE"}}
+	table := output.Table{Head: []string{"ADDRESS", "PHASE", "HELD BY", "SERVICE", "HELD FOR", "AGE", "MESSAGE"}}
 	for _, address := range list {
 		status := address.GetStatus()
 		table.AddRow(address.GetAddress(),

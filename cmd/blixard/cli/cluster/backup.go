@@ -34,8 +34,8 @@ func (c *saveStateCmd) Run(cli *cmdclient.Client) error {
 	if cli.Format.IsData() {
 		return cli.PrintData(header)
 	}
-	fmt.Fprintf(cli.Out, "%s contains cluster %s, generation %d, at revision %d: %s.\nThe backup does not include disks or images.\n",
-		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), DescribeContents(header))
+	fmt.Fprintf(cli.Out, "%s has the configuration of %s (cluster %s).\nThe backup does not include disks or images.\n",
+		c.File, DescribeContents(header), header.GetClusterId())
 	return nil
 }
 

@@ -284,7 +284,7 @@ func drainText(node *blixardv1.Node) string {
 		}
 	}
 
-	text := fmt.Sprintf("%d of %d moved", moved, total)
+	text := fmt.Sprintf("%d of %s moved", moved, output.Count(total, "VM"))
 	if total == 0 {
 		text = "no VM to move"
 	}

@@ -16,7 +16,7 @@ func TestBlockedDrainEndsWithRemedy(t *testing.T) {
 	if !isFinalStep(move.Step) {
 		t.Error("the command waits for a broken replica")
 	}
-	want := "0 of 1 moved; waiting for the health of web-1"
+	want := "0 of 1 VM moved; waiting for the health of web-1"
 	if got := drainText(node); got != want {
 		t.Errorf("the progress is %q, want %q", got, want)
 	}

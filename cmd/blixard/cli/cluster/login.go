@@ -111,7 +111,7 @@ func describeCurrent(name string) string {
 			return fmt.Sprintf("Commands use the context %s only after 'unset %s'.", name, variable)
 		}
 	}
-	return "Commands now use the context " + name + "."
+	return "Commands now go to this cluster, which is saved as the context " + name + "."
 }
 
 // ContextCmd manages the user's logins.

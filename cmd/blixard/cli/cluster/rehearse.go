@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
@@ -267,7 +266,7 @@ func survivalText(survived []*blixardv1.Loss) string {
 		}
 	}
 
-	text := "All VMs run again after the loss of "
+	text := "All VMs would run again after the loss of "
 	if len(names) > 1 {
 		text += "any one of "
 	}
@@ -296,7 +295,7 @@ func groupByOutcome(vms []*blixardv1.LossVM) []*lossLine {
 	var lines []*lossLine
 	byKey := map[lineKey]*lossLine{}
 	for _, vm := range vms {
-		key := lineKey{outcome: outcomeText(vm, 1), message: vm.Message}
+		key := lineKey{outcome: outcomeText(vm), message: vm.Message}
 		line := byKey[key]
 		if line == nil {
 			line = &lossLine{first: vm}
@@ -313,7 +312,7 @@ func groupByOutcome(vms []*blixardv1.LossVM) []*lossLine {
 // printLoss prints one line for each group of VMs, and then the notes.
 func printLoss(w io.Writer, loss *blixardv1.Loss) {
 	if len(loss.Vms) == 0 {
-		fmt.Fprintln(w, "No VM is affected.")
+		fmt.Fprintln(w, "No VM would be affected.")
 	} else {
 		printLossLines(w, groupByOutcome(loss.Vms))
 	}
@@ -322,7 +321,7 @@ func printLoss(w io.Writer, loss *blixardv1.Loss) {
 	}
 }
 
-// printLossLines prints the lines with their counts aligned to the right, and their reasons in a column.
+// printLossLines prints the lines with their counts aligned to the right.
 func printLossLines(w io.Writer, lines []*lossLine) {
 	digits := func(line *lossLine) int { return len(fmt.Sprint(len(line.names))) }
 	maxDigits := 0
@@ -330,75 +329,48 @@ func printLossLines(w io.Writer, lines []*lossLine) {
 		maxDigits = max(maxDigits, digits(line))
 	}
 
-	const tabWidth = 8
-	const padding = 3
-	columns := tabwriter.NewWriter(w, 0, tabWidth, padding, ' ', 0)
 	for _, line := range lines {
-		count := len(line.names)
 		vm := line.first
 		indent := strings.Repeat(" ", maxDigits-digits(line))
-		text := indent + output.Count(count, "VM") + " " + outcomeText(vm, count)
+		text := output.Count(len(line.names), "VM") + " would " + outcomeText(vm)
 		if vm.Outcome != blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS {
 			text += ": " + abbreviateNames(line.names)
 		}
-
-		fmt.Fprint(columns, output.OneLine(text))
 		if vm.Message != "" {
-			fmt.Fprint(columns, "\t", output.OneLine(vm.Message))
+			text += " (" + vm.Message + ")"
 		}
-		fmt.Fprintln(columns)
+		fmt.Fprintln(w, indent+output.OneLine(text))
 	}
-	_ = columns.Flush() // unchecked, like all other printing
 }
 
-// outcomeText returns the predicate for n VMs with the outcome of vm.
-func outcomeText(vm *blixardv1.LossVM, n int) string {
-	verb := "stay"
-	rest := "stopped"
+// outcomeText returns what would happen to a VM, beginning with an infinitive.
+func outcomeText(vm *blixardv1.LossVM) string {
 	switch vm.Outcome {
-	case blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS:
-		verb = "run"
-		rest = "elsewhere after about " + delayText(vm) + " and a boot"
-	case blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS_EMPTY:
-		verb = "run"
-		rest = "elsewhere after about " + delayText(vm) + " and a boot, with empty disks"
+	case blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS, blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS_EMPTY:
+		return "run elsewhere after about " + delayText(vm) + " and a boot"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_WAITS:
-		verb = "wait"
-		rest = "for " + vm.Node
+		return "be down until " + vm.Node + " returns"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_NO_HOST:
-		verb = "find"
-		rest = "no host"
+		return "find no host"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_ENDS:
-		return onRemainingHosts(n) + " killed within " + delayText(vm)
+		return "be killed on the remaining hosts within " + delayText(vm)
 	case blixardv1.LossOutcome_LOSS_OUTCOME_SUSPENDED:
-		return onRemainingHosts(n) + " suspended after " + delayText(vm)
-	default:
-		if vm.Reason != "" {
-			rest += ", and can't start without " + vm.Node
-		}
+		return "be suspended on the remaining hosts after " + delayText(vm)
 	}
 
-	if n == 1 {
-		verb += "s"
+	if vm.Reason != "" {
+		return "stay stopped, and could not start without " + vm.Node
 	}
-	return verb + " " + rest
-}
-
-// onRemainingHosts returns the beginning of the predicate for n VMs whose hosts are not lost.
-func onRemainingHosts(n int) string {
-	if n == 1 {
-		return "on a remaining host is"
-	}
-	return "on remaining hosts are"
+	return "stay stopped"
 }
 
 // lossNotes returns the sentences about the volumes, the hosts that can't freeze, memory, the floating addresses and the quorum.
 func lossNotes(loss *blixardv1.Loss) (notes []string) {
 	if names := loss.UnavailableVolumes; len(names) > 0 {
-		notes = append(notes, "Volumes without another in-sync copy are unavailable: "+abbreviateNames(names)+".")
+		notes = append(notes, "These volumes would be unavailable: "+abbreviateNames(names)+".")
 	}
 	if names := loss.DegradedVolumes; len(names) > 0 && loss.Quorum {
-		notes = append(notes, "Volumes and disks continue with fewer copies: "+abbreviateNames(names)+".")
+		notes = append(notes, "These volumes and disks would continue with fewer copies: "+abbreviateNames(names)+".")
 	}
 
 	if names := loss.NonFreezingNodes; len(names) > 0 {
@@ -410,9 +382,9 @@ func lossNotes(loss *blixardv1.Loss) (notes []string) {
 
 	for _, address := range loss.Addresses {
 		if address.Target == "" {
-			notes = append(notes, "No host answers at the floating address "+address.Address+".")
+			notes = append(notes, "No host would answer at the floating address "+address.Address+".")
 		} else {
-			notes = append(notes, "The floating address "+address.Address+" moves to "+address.Target+".")
+			notes = append(notes, "The floating address "+address.Address+" would move to "+address.Target+".")
 		}
 		if ports := address.BlockedPorts; len(ports) > 0 {
 			notes = append(notes, "No host is left that admits all its ports: the firewall of "+address.Target+" blocks "+abbreviateNames(ports)+
@@ -422,9 +394,9 @@ func lossNotes(loss *blixardv1.Loss) (notes []string) {
 
 	switch {
 	case !loss.Quorum:
-		return append(notes, "The servers lose their quorum. Nothing can be changed or restarted until a server returns.")
+		return append(notes, "Too few servers would remain. Nothing could be changed or restarted until one returns.")
 	case len(loss.CriticalServers) > 0:
-		return append(notes, "The servers keep their quorum. The next loss of "+strings.Join(loss.CriticalServers, " or ")+" would stop changes.")
+		return append(notes, "The other machines would keep working, unless "+strings.Join(loss.CriticalServers, " or ")+" failed too.")
 	}
-	return append(notes, "The servers keep their quorum.")
+	return append(notes, "The other machines would keep working.")
 }

@@ -264,7 +264,7 @@ func (c *removeCmd) printConsequences(cli *cmdclient.Client, node *blixardv1.Nod
 		return err
 	}
 
-	fmt.Fprintf(cli.Err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nData that only its disks have are lost.\n",
+	fmt.Fprintf(cli.Err, "Node %s (%s) leaves the cluster, and can only return as a new node. Another machine can take its name.\nData that only its disks have are lost.\n",
 		c.Name, output.OneLine(node.GetStatus().GetAddress()))
 	if names := volumesOnlyOn(node.GetName(), volumes.GetVolumes()); len(names) > 0 {
 		fmt.Fprintf(cli.Err, "Volumes without an in-sync copy elsewhere: %s\n", strings.Join(names, " "))

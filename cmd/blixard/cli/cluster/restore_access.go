@@ -34,26 +34,26 @@ func (*reviewAccessCmd) Run(cli *cmdclient.Client) error {
 			Next: "check the list, and repeat the command with -y",
 		}
 	}
-	if err := cli.Confirm("May all of them work again?"); err != nil {
+	if err := cli.Confirm("Give these users, tokens and nodes access again?"); err != nil {
 		return err
 	}
 
 	if err := reviewAccess(cli); err != nil {
 		return err
 	}
-	fmt.Fprintln(cli.Err, "All of them have access again.")
+	fmt.Fprintln(cli.Err, "These users, tokens and nodes have access again.")
 	return printProgress(cli)
 }
 
 // askAboutAccess shows the list, and takes one correction or the review.
 func askAboutAccess(cli *cmdclient.Client) error {
-	fmt.Fprint(cli.Err, "\nStep 2 of 4: access\n")
+	fmt.Fprint(cli.Err, "\nStep 2 of 4: review who gets access\n")
 	if err := printAccess(cli); err != nil {
 		return err
 	}
 
 	words, err := ask(cli, "Correct the list with 'remove USER', 'update USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
-		"Type 'reviewed' if all of them may work again, or 'quit' to continue later.")
+		"Type 'reviewed' to give these users, tokens and nodes access again, or 'quit' to continue later.")
 	switch {
 	case err != nil:
 		return err

@@ -71,13 +71,13 @@ func askAboutDisks(cli *cmdclient.Client) error {
 		return nil
 	}
 
-	fmt.Fprint(cli.Err, "\nStep 4 of 4: disks\n")
+	fmt.Fprint(cli.Err, "\nStep 4 of 4: choose the data of the volumes\n")
 	if err := waitingTable(restore.WaitingVolumes).Print(cli.Err, narrowTable); err != nil {
 		return err
 	}
 
-	words, err := ask(cli, "Type 'all' or 'accept NAME...' to continue with the newest disks that were found, or 'empty NAME...' to give up the data.\n"+
-		"Press Enter to update the list, or type 'quit' to continue later.")
+	words, err := ask(cli, "Type 'all' or 'accept VOLUME...' to use the newest disks that were found, and lose any later writes on missing machines.\n"+
+		"Type 'empty VOLUME...' to give up all data, Enter to update the list, or 'quit' to continue later.")
 	if err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func describeDisk(disk *blixardv1.FoundDisk) string {
 }
 
 func waitingTable(waiting []*blixardv1.WaitingVolume) output.Table {
-	table := output.Table{Head: []string{"NAME", "NEWEST DISK", "AGE", "OTHER DISKS", "WHY IT WAITS"}}
+	table := output.Table{Head: []string{"VOLUME", "NEWEST FOUND ON", "LAST WRITE", "OTHER DISKS", "WHY IT NEEDS YOUR CHOICE"}}
 	for _, volume := range waiting {
 		newest := newestDisk(volume, anyHost)
 		var others []string
@@ -207,10 +207,14 @@ func waitingTable(waiting []*blixardv1.WaitingVolume) output.Table {
 			}
 		}
 
+		lastWrite := "-"
+		if age := output.Age(newest.GetWriteTime()); age != "" {
+			lastWrite = age + " ago"
+		}
 		table.AddRow(volume.Name,
 			volume.Name,
 			cmp.Or(newest.GetNode(), "none found"),
-			cmp.Or(output.Age(newest.GetWriteTime()), "-"),
+			lastWrite,
 			cmp.Or(strings.Join(others, ", "), "-"),
 			volume.Message,
 		)

@@ -37,7 +37,7 @@ func (c *confirmOffCmd) Run(cli *cmdclient.Client) error {
 			Next: "check them, and repeat the command with -y",
 		}
 	}
-	if err := cli.Confirm("Are they off?"); err != nil {
+	if err := cli.Confirm("Are these machines off?"); err != nil {
 		return err
 	}
 
@@ -49,13 +49,13 @@ func (c *confirmOffCmd) Run(cli *cmdclient.Client) error {
 
 // askAboutMachines shows the machines that have not rejoined, and takes the confirmation that they are off.
 func askAboutMachines(cli *cmdclient.Client, restore *blixardv1.Restore) error {
-	fmt.Fprint(cli.Err, "\nStep 3 of 4: machines\n")
+	fmt.Fprint(cli.Err, "\nStep 3 of 4: rejoin the old machines, or switch them off\n")
 	if err := printRejoin(cli, cli.Err); err != nil {
 		return err
 	}
 	printOldMachines(cli.Err, restore)
 
-	words, err := ask(cli, "Press Enter to update the list. Type 'off' if each of them has rejoined or stays off, or 'quit' to continue later.")
+	words, err := ask(cli, "Press Enter to update the list. Type 'off' if each machine that is still listed is off, or 'quit' to continue later.")
 	if err != nil {
 		return err
 	}
@@ -69,8 +69,8 @@ func askAboutMachines(cli *cmdclient.Client, restore *blixardv1.Restore) error {
 		return err
 	}
 
-	words, err = ask(cli, "A machine that joined after the backup, and has not rejoined, may have the newest data of any volume.\n"+
-		"Type 'none' if no such machine exists, and otherwise 'maybe'.")
+	words, err = ask(cli, "Is a machine missing from the list, because it joined after the backup? It could have the newest data.\n"+
+		"Type 'none' if none is missing, or 'maybe' to confirm the disk of each volume yourself.")
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func printRejoin(cli *cmdclient.Client, w io.Writer) error {
 			address = server.GetStatus().GetAddress()
 		}
 	}
-	fmt.Fprintf(w, "Run this on each surviving host of the backup, which shuts down its guests and keeps their disks:\n"+
+	fmt.Fprintf(w, "Run this on each surviving machine that ran VMs before the backup. It shuts those VMs down, and keeps their disks:\n"+
 		"  blixard cluster rejoin %s\n"+
 		"That needs a running daemon. If you have stopped it, start it first, on one old server at a time.\n"+
 		"Any other surviving machine does the same with an invitation:\n  blixard node invite\n", cmp.Or(output.OneLine(address), "ADDRESS"))

@@ -31,10 +31,10 @@ func RestoreFromSheet(cli *cmdclient.Client, req *blixardv1.PlanRecoveryRequest)
 	if plan.Cluster != nil || len(plan.Volumes) > 0 {
 		fmt.Fprintln(cli.Err, "All changes after these backups are lost.")
 	}
-	question := "Shut down the guests of this machine, and restore this state?"
+	question := "Shut down the VMs of this machine, and restore the cluster's state?"
 	if !req.StateOnly {
 		printConfirmedFacts(cli.Err, plan)
-		question = "Are the old machines off, and shall these data be used?"
+		question = "Restore these backups? Agree only if the old machines are off."
 	}
 
 	if plan.Cluster != nil {
@@ -110,9 +110,9 @@ func recoverCluster(cli *cmdclient.Client, req *blixardv1.RecoverClusterRequest)
 }
 
 func printRecoveryPlan(w io.Writer, plan *blixardv1.RecoveryPlan) error {
-	table := output.Table{Head: []string{"DATA", "SIZE", "AGE", "BACKUP"}}
+	table := output.Table{Head: []string{"DATA", "CAPACITY", "AGE", "SAVED AT"}}
 	if saved := plan.Cluster; saved != nil {
-		fmt.Fprintf(w, "The repository has cluster %s: %s.\n\n", output.OneLine(saved.ClusterId), output.OneLine(DescribeContents(saved)))
+		fmt.Fprintf(w, "Found the backups of %s (cluster %s).\n\n", output.OneLine(DescribeContents(saved)), output.OneLine(saved.ClusterId))
 		table.AddRow("", "the cluster's state", "-", output.Age(saved.CreateTime), output.Date(saved.CreateTime))
 	} else {
 		fmt.Fprint(w, "The cluster's state is restored already, so this command continues with the target and the keys of the sheet.\n\n")
@@ -168,7 +168,7 @@ func joinOrNone(names []string) string {
 
 // printUnpopulated lists the volumes that are still to get their data from a backup. A table would cut off the advice after a failure.
 func printUnpopulated(w io.Writer, volumes []*blixardv1.WaitingVolume) {
-	fmt.Fprintln(w, "The cluster is running. Each VM starts as soon as a suitable host has its data:")
+	fmt.Fprintln(w, "The cluster is running. Each VM starts by itself when its volumes are restored:")
 	for _, volume := range volumes {
 		fmt.Fprintln(w, " ", output.OneLine(volume.Name+": "+volume.Message))
 	}

@@ -97,9 +97,16 @@ func itemsWith(report *blixardv1.TrialReport, result blixardv1.TrialResult) (ite
 	return items
 }
 
+func trialResultText(result blixardv1.TrialResult) string {
+	if result == blixardv1.TrialResult_TRIAL_RESULT_BACK {
+		return "restored"
+	}
+	return output.KebabCase(result.String(), "TRIAL_RESULT_")
+}
+
 // printTrial prints lines and no table, which would cut off the reasons.
 func printTrial(w io.Writer, report *blixardv1.TrialReport) {
-	fmt.Fprintf(w, "\nThe trial of the cluster %s, begun at %s:\n", output.OneLine(report.OriginClusterId), output.Date(report.StartTime))
+	fmt.Fprintf(w, "\nResults of the trial restore, begun at %s (cluster %s):\n", output.Date(report.StartTime), output.OneLine(report.OriginClusterId))
 
 	longest := report.DataDuration.AsDuration()
 	for _, item := range report.Items {
@@ -108,7 +115,7 @@ func printTrial(w io.Writer, report *blixardv1.TrialReport) {
 			line += fmt.Sprintf(" (after %s)", item.Duration.AsDuration().Round(time.Second))
 			longest = max(longest, item.Duration.AsDuration())
 		}
-		fmt.Fprintf(w, "  %-8s %s\n", output.KebabCase(item.Result.String(), "TRIAL_RESULT_"), output.OneLine(line))
+		fmt.Fprintf(w, "  %-8s %s\n", trialResultText(item.Result), output.OneLine(line))
 	}
 	for _, change := range report.Changes {
 		fmt.Fprintf(w, "Note: %s.\n", output.OneLine(change))
@@ -127,7 +134,7 @@ func printTrial(w io.Writer, report *blixardv1.TrialReport) {
 		fmt.Fprintf(w, " in %s", longest.Round(time.Second))
 	}
 	if report.DataDuration != nil {
-		fmt.Fprintf(w, ", of which the data took %s", report.DataDuration.AsDuration().Round(time.Second))
+		fmt.Fprintf(w, ". Copying the data took %s", report.DataDuration.AsDuration().Round(time.Second))
 	}
 	fmt.Fprintln(w, ".")
 	fmt.Fprintln(w, "Check the data with 'blixard exec'. To end the trial, run 'blixard node stop' and delete the node's data directory, which has your secrets.")

@@ -227,7 +227,8 @@ func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lo
 			return err
 		}
 		if plan.OnlyMovesVolumes() {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the volumes of a pod are still on several hosts", Next: "repeat the command"}
+			what := "the volumes of " + strings.Join(plan.GatheredVMs(), ", ") + " are not on the host of their new pod yet"
+			return &failure.Failure{Code: failure.ExitConflict, What: output.OneLine(what), Next: "repeat the command"}
 		}
 	}
 

@@ -48,7 +48,7 @@ func warnOfDocker(ctx context.Context, plan *rollout.Plan, description *blixardv
 		return
 	}
 
-	var writers, imports []string
+	var writers, emptied, imports []string
 	for _, group := range plan.Services() {
 		for _, change := range group.VMs {
 			if !isNewContainer(change) {
@@ -59,6 +59,7 @@ func warnOfDocker(ctx context.Context, plan *rollout.Plan, description *blixardv
 				writers = append(writers, group.Name)
 			}
 			for _, command := range docker.importsFor(plan, change, container) {
+				emptied = append(emptied, group.Name)
 				if !slices.Contains(imports, command) { // several VMs may read one volume
 					imports = append(imports, command)
 				}
@@ -67,17 +68,19 @@ func warnOfDocker(ctx context.Context, plan *rollout.Plan, description *blixardv
 	}
 
 	if len(writers) > 0 {
-		const warning = "Docker still runs %s, whose data may change. Run 'docker compose -p %s stop' first."
+		const warning = "These services still write data in Docker: %s. Run 'docker compose -p %s stop' first."
 		description.Warnings = append(description.Warnings, fmt.Sprintf(warning, strings.Join(slices.Compact(writers), ", "), plan.Project.Name))
 	}
 	if len(imports) > 0 {
 		description.Notes = append(description.Notes, "These commands copy the project's volumes from Docker:")
 		description.Notes = append(description.Notes, imports...)
-		description.Warnings = append(description.Warnings, emptyStartWarning)
+		description.Warnings = append(description.Warnings, emptyStartWarning+strings.Join(slices.Compact(emptied), ", ")+".")
 	}
 }
 
-const emptyStartWarning = "Docker has data of this project, and the services would start without them."
+const emptyStartWarning = "Unless you import their data from Docker, these services start with empty volumes: "
+
+func isEmptyStartWarning(warning string) bool { return strings.HasPrefix(warning, emptyStartWarning) }
 
 func isNewContainer(change *rollout.Change) bool {
 	return change.Create && change.Former == nil && change.Spec.GetImage() != nil

@@ -143,12 +143,21 @@ func (src *source) firstObstacle(plan *rollout.Plan) error {
 // explainBlocked returns why a VM of a blocked group can't be deployed.
 func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 	change := deploy.Blocked(group)
-	what := withPlace(group.Position, "cannot deploy the VM "+change.Name+"; nothing was changed")
+	subject := "the VM " + change.Name
+	if group.IsPod() {
+		var services []string
+		for _, service := range group.Services() {
+			services = append(services, service.Name)
+		}
+		subject += ", which runs " + strings.Join(services, ", ")
+	}
+
+	what := withPlace(group.Position, "cannot deploy "+subject+"; nothing was changed")
 	f := &failure.Failure{
 		Code: failure.ExitConflict,
 		What: output.OneLine(what),
 		Why:  change.Outcome.NoHostReason,
-		Next: "change the VM or the hosts",
+		Next: "add a host, or change what is needed: memory, CPUs, labels, or the sizes of volumes, of which a tenth is reserved",
 	}
 
 	if refusal := change.Outcome.Refusal; refusal != nil {
@@ -239,7 +248,7 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan, is
 	}
 
 	for _, path := range plan.Paths {
-		fmt.Fprintln(w, "Reads", output.OneLine(path))
+		fmt.Fprintln(w, "The deploy reads", output.OneLine(path))
 	}
 	for _, note := range plan.Notes {
 		fmt.Fprintln(w, output.OneLine(note))
@@ -253,7 +262,7 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan, is
 func (c *Cmd) confirm(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
 	if len(plan.Warnings) > 0 && !cli.CanConfirm() {
 		next := "add --yes"
-		if slices.Contains(plan.Warnings, emptyStartWarning) {
+		if slices.ContainsFunc(plan.Warnings, isEmptyStartWarning) {
 			next = "run the commands in the plan, or add --yes to start without the data"
 		}
 		return &failure.Failure{

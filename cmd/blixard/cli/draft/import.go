@@ -126,7 +126,7 @@ func diskNameFor(original string, taken []string) string {
 
 // String returns a sentence about the import.
 func (i Import) String() string {
-	return output.OneLine(fmt.Sprintf("%s on %s (%s) becomes the disk %s with %s.",
+	return output.OneLine(fmt.Sprintf("%s on %s (%s) becomes the disk %s, with room for %s.",
 		i.Path, i.Survey.Node, output.Bytes(i.Survey.DataBytes), i.Image, output.Size(i.SizeBytes)))
 }
 
@@ -139,8 +139,8 @@ func DescribeImports(w io.Writer, vm string, imports []Import) {
 		}
 	}
 	if len(imports) > 0 {
-		fmt.Fprintf(w, "%s: The originals stay as they are, and get no more writes. So the host's own backups of them go stale: "+
-			"'blixard backup status' shows whether the disks have backups.\n", vm)
+		fmt.Fprintf(w, "%s: These paths get no more writes, so your own backups of them go stale. "+
+			"Check that 'blixard backup status' lists the VM.\n", vm)
 	}
 }
 

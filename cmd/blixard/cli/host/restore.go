@@ -243,10 +243,10 @@ func restoreState(cli *cmdclient.Client, source string, header *blixardv1.Cluste
 		}
 	}
 
-	fmt.Fprintf(cli.Err, "Step 1 of 4: state\n%s has cluster %s, generation %d, at revision %d: %s.\n"+
-		"Later changes to these records are lost. The guests on this machine shut down now, and all others before any VM starts again.\n",
-		source, header.ClusterId, header.Generation, header.Revision, cluster.DescribeContents(header))
-	if err := cli.Confirm("Restore it?"); err != nil {
+	fmt.Fprintf(cli.Err, "Step 1 of 4: restore the cluster's configuration\n%s has the configuration of %s (cluster %s).\n"+
+		"Later changes to it are lost. The VMs on this machine shut down now, and all others before any VM starts again.\n",
+		source, cluster.DescribeContents(header), header.ClusterId)
+	if err := cli.Confirm("Restore this configuration?"); err != nil {
 		return err
 	}
 
@@ -255,8 +255,8 @@ func restoreState(cli *cmdclient.Client, source string, header *blixardv1.Cluste
 		return err
 	}
 	if cli.Format.IsTable() {
-		fmt.Fprintf(cli.Out, "Cluster %s starts generation %d with this node and %s.\n",
-			restored.GetCluster().GetId(), restored.GetCluster().GetGeneration(), output.Count(int(restored.VmCount), "VM"))
+		fmt.Fprintf(cli.Out, "Cluster %s continues with this node and %s.\n",
+			restored.GetCluster().GetId(), output.Count(int(restored.VmCount), "VM"))
 	}
 	warnOfUnreadable(cli.Err, restored.UnreadableSecretCount, restored.UnreadableHostKeyCount)
 	return nil
@@ -340,7 +340,7 @@ func (c *RejoinCmd) Run(cli *cmdclient.Client) error {
 	}
 
 	name := rejoined.GetStatus().GetNode()
-	fmt.Fprintf(cli.Out, "Rejoined cluster %s, generation %d, as %s.\n", rejoined.GetId(), rejoined.GetGeneration(), name)
+	fmt.Fprintf(cli.Out, "Rejoined cluster %s as %s.\n", rejoined.GetId(), name)
 	if before != nil && name != before.GetStatus().GetNode() {
 		fmt.Fprintf(cli.Out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
 	}

@@ -57,7 +57,7 @@ func (c *enableCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
-	warning := "The ingress restarts. That closes the open connections and WebSockets of all sites, and new ones wait."
+	warning := "The ingress restarts. That closes the open connections and WebSockets of all sites, and visitors wait until it has started."
 	for _, secret := range earlier {
 		if !slices.Contains(settings.Certificates, secret) {
 			warning += " It no longer uses the certificate " + secret + "."

@@ -80,7 +80,7 @@ func getIngress(cli *cmdclient.Client) (*blixardv1.Ingress, error) {
 
 func printStatus(cli *cmdclient.Client, ingress *blixardv1.Ingress) error {
 	table := output.Table{
-		Head:  []string{"DOMAIN", "SERVICE", "PORT", "REPLICAS", "STATUS", "DAYS LEFT", "ISSUER"},
+		Head:  []string{"DOMAIN", "SERVICE", "PORT", "REPLICAS", "STATUS", "CERT DAYS LEFT", "CERT ISSUER"},
 		Notes: []string{summarize(ingress)},
 	}
 	for _, domain := range ingress.Domains {
@@ -108,9 +108,10 @@ func summarize(ingress *blixardv1.Ingress) string {
 	case ingress.Message != "":
 		return fmt.Sprintf("No domain was visited: %s. See 'blixard vm explain %s'.", output.OneLine(ingress.Message), ingress.Vm)
 	case len(ingress.Addresses) > 0:
-		return fmt.Sprintf("The ingress runs on %s. Forward ports 80 and 443 of your domains to %s.", ingress.Node, strings.Join(ingress.Addresses, " and "))
+		return fmt.Sprintf("The ingress runs on %s. Point your domains at %s, or at a router that forwards ports 80 and 443 there.",
+			ingress.Node, strings.Join(ingress.Addresses, " and "))
 	}
-	return fmt.Sprintf("The ingress runs on %s. Forward ports 80 and 443 of your domains to that host, or to a floating address.", ingress.Node)
+	return fmt.Sprintf("The ingress runs on %s. Point your domains at that host or a floating address, or forward ports 80 and 443 there.", ingress.Node)
 }
 
 type caCmd struct{}

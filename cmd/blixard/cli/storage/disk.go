@@ -69,7 +69,7 @@ func listOrphanedDisks(cli *cmdclient.Client, request *blixardv1.ListOrphanedDis
 
 // diskTable lists the disks that VMs own, as opposed to volumes.
 func diskTable(vms []*blixardv1.VM) output.Table {
-	table := output.Table{Head: []string{"VM", "DISK", "COPIES", "STATE", "KIND"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
+	table := output.Table{Head: []string{"VM", "DISK", "COPIES ON", "STATE", "KIND"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
 	for _, vm := range vms {
 		for _, disk := range vm.GetStatus().GetDisks() {
 			state := "waiting"
@@ -100,7 +100,7 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 }
 
 func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
-	table := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "KEPT UNTIL", "REASON"}, Wide: []string{"VM UID", "PATH"}}
+	table := output.Table{Head: []string{"NAME", "VM", "VOLUME OR DISK", "SPACE", "AGE", "KEPT UNTIL", "REASON"}, Wide: []string{"VM UID", "PATH"}}
 	for _, disk := range list {
 		name := disk.GetNode() + "/" + disk.GetId()
 		keptUntil := "-"

@@ -85,7 +85,7 @@ func showSnapshot(cli *cmdclient.Client, snapshot *blixardv1.Snapshot) error {
 func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
 	const mib = 1 << 20
 	table := output.Table{
-		Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"},
+		Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED FOR", "NODE", "AGE"},
 		Wide: []string{"UID", "HYPERVISOR", "SHA256"},
 	}
 	for _, snapshot := range list {
@@ -177,8 +177,12 @@ type snapshotRestoreCmd struct {
 }
 
 func (c *snapshotRestoreCmd) Run(cli *cmdclient.Client) error {
-	question := "Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks and of its image. " +
-		"The replaced data of its volumes are kept as orphaned disks."
+	snapshot, err := cli.API.Snapshot.GetSnapshot(cli.Context(), &blixardv1.GetSnapshotRequest{Name: c.Name})
+	if err != nil {
+		return err
+	}
+	question := "Revert the VM " + output.OneLine(snapshot.GetSpec().GetVm()) + " and its volumes to the snapshot " + c.Name + "? " +
+		"Later changes are lost, also of its image. The replaced data of the volumes are kept as orphaned disks."
 	if err := cli.Confirm(question); err != nil {
 		return err
 	}

@@ -544,7 +544,7 @@ func volumeDetails(volume *blixardv1.Volume) output.Table {
 // volumeTable returns a table of volumes, and marks the users that are stopped.
 func volumeTable(stopped map[string]bool, list ...*blixardv1.Volume) output.Table {
 	table := output.Table{
-		Head: []string{"NAME", "SIZE", "COPIES", "USED BY", "STATE", "AGE"},
+		Head: []string{"NAME", "SIZE", "COPIES ON", "USED BY", "STATE", "AGE"},
 		Wide: []string{"UID", "MESSAGE"},
 	}
 	for _, volume := range list {

@@ -38,7 +38,7 @@ func (c *diffCmd) Run(cli *cmdclient.Client) error {
 		if found == nil {
 			return &failure.Failure{
 				Code: failure.ExitNotFound,
-				What: fmt.Sprintf("the VM %s has no generation %d", c.Name, n),
+				What: fmt.Sprintf("the VM %s has no spec with the generation %d", c.Name, n),
 				Next: "blixard vm history " + c.Name,
 			}
 		}

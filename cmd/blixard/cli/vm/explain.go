@@ -56,12 +56,12 @@ func explainNotes(vm *blixardv1.VM) []string {
 func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {
 	t := output.Table{Head: []string{"NODE", "VERDICT", "LOAD", "WHY NOT"}}
 	for _, v := range verdicts {
-		verdict := "does not fit"
+		verdict := "can't run it"
 		switch {
 		case v.GetChosen():
 			verdict = "placed here"
 		case v.GetFits():
-			verdict = "fits"
+			verdict = "could run it"
 		}
 
 		load := fmt.Sprintf("%.1f%%", v.GetLoadPercent())

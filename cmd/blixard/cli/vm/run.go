@@ -242,9 +242,9 @@ func showDetached(cli *cmdclient.Client, vm *blixardv1.VM) error {
 	case vmview.HasCopies(vm):
 		fmt.Fprintf(cli.Err, "%s.\n", vmview.HostLossNote(vm))
 	case len(spec.GetVolumes()) > 0:
-		fmt.Fprintf(cli.Err, "If %s is lost, %s waits for that host, which has its volumes.\n", host, name)
+		fmt.Fprintf(cli.Err, "If %s fails, %s is down until that host returns, because no other host has the volumes.\n", host, name)
 	default:
-		fmt.Fprintf(cli.Err, "If %s is lost, %s waits for that host, which has its files (see --on-host-loss).\n", host, name)
+		fmt.Fprintf(cli.Err, "If %s fails, %s stays off until that host returns (see --on-host-loss).\n", host, name)
 	}
 
 	_, err := fmt.Fprintln(cli.Out, name)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -15,16 +16,27 @@ import (
 
 func liveKey(mount specfile.LocalMount) string { return "x-blixard: {live: [" + mount.Target + "]}" }
 
-// noteSeparation adds the consequences of a copy to the plan, each with its remedies.
-func (m mounter) noteSeparation(mount specfile.LocalMount, volume string) {
-	shown := m.project.Relative(mount.Root())
-	remedy := liveKey(mount) + " shares the directory"
-	if mount.Shared == nil {
-		remedy = "if nothing writes there, :ro copies them with each deploy, and " + remedy
+// separationNotes are the consequences of a copy, each with its remedies.
+var separationNotes = []string{
+	"Only the first deploy copies a directory. Edits after that don't reach its volume.",
+	"The service's writes don't reach the directory, so your own backups of it go stale. 'blixard backup enable' backs up the volumes.",
+	"If no service writes a directory, add :ro to its mount. Each deploy then sends your edits.",
+	"To keep a real bind mount, add x-blixard: {live: [CONTAINER_PATH, ...]} to the service. It then runs only on this machine.",
+}
+
+// noteSeparation puts separationNotes at the end of the plan, so that they follow the last copied directory.
+func (m mounter) noteSeparation() {
+	others := slices.DeleteFunc(m.project.Notes, func(note string) bool { return slices.Contains(separationNotes, note) })
+	m.project.Notes = append(others, separationNotes...)
+}
+
+// showPath returns a local path as a compose file has it, so that ./grafana can't be mistaken for the service grafana.
+func (m mounter) showPath(path string) string {
+	relative := m.project.Relative(path)
+	if relative == "." || relative == path {
+		return relative
 	}
-	m.notef("your edits of %s don't reach the service; %s", shown, remedy)
-	m.notef("the service's writes don't reach %s or your own backups of it; see docs/guides/backups.md, or stop it and run 'blixard volume export %s DIR'",
-		shown, volume)
+	return "./" + relative
 }
 
 // largeUploadBytes is the size from which a directory is worth an import, which needs no upload.

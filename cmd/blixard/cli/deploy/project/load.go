@@ -155,7 +155,7 @@ func explain(err error) error {
 	}
 	return &failure.Failure{
 		Code: failure.ExitUsage,
-		What: fmt.Sprintf("%d parts of the project can't be deployed", len(mistakes)),
+		What: fmt.Sprintf("the project has %d problems", len(mistakes)),
 		Why:  strings.Join(lines, NextLine),
 	}
 }

@@ -106,7 +106,7 @@ func (m *machine) check(path string) (string, error) {
 	}
 	return "", &specfile.Error{
 		Message: subject + " is outside of the project's directory",
-		Advice:  "if the project may use it, add --allow-path " + quote(resolved),
+		Advice:  "to permit that, repeat the command with --allow-path " + quote(resolved),
 	}
 }
 

@@ -94,7 +94,7 @@ func (m mounter) isUpload(mount specfile.LocalMount) bool {
 // addShareOrVolume adds a live share, a volume or, for the reader of a parent or a single file, an upload. A mount that was deployed
 // before keeps the form that has its data, unless it is marked as live. name becomes the tag of the share or the name of the disk.
 func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error {
-	shown := m.project.Relative(mount.Source)
+	shown := m.showPath(mount.Source)
 	volume := m.findVolume(mount)
 	oldShare, shareVM := m.deployedShare(mount)
 	if err := m.checkOneVersion(mount, volume, shareVM); err != nil {
@@ -181,7 +181,7 @@ func (m mounter) addShareOrVolume(mount specfile.LocalMount, name string) error 
 		m.notef("the file %s is a read-only upload, because %s", shown, whyNot)
 
 	default:
-		m.notef("%s is copied into the volume %s once, because %s", shown, volume.name, whyNot)
+		m.notef("%s is copied into the volume %s, which replaces the bind mount, because %s", shown, volume.name, whyNot)
 		m.warnOfStrangers(volume.root)
 		return m.addVolume(mount, volume, name)
 	}
@@ -243,7 +243,7 @@ func (m mounter) addCopy(mount specfile.LocalMount) {
 			image.Guest = &blixardv1.GuestOptions{}
 		}
 		image.Guest.Tmpfs = append(image.Guest.Tmpfs, mount.Target+":ro")
-		m.notef("%s does not exist, so %s is an empty directory", m.project.Relative(mount.Source), mount.Target)
+		m.notef("%s does not exist on this machine, so %s is an empty directory in the container", m.showPath(mount.Source), mount.Target)
 		return
 	}
 
@@ -272,12 +272,13 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 		Subpath:    Subpath(volume.root, mount.Source),
 	})
 
+	m.noteSeparation()
+
 	annotations := DirectoryAnnotations(m.project.Relative(volume.root), Subpath(volume.root, mount.Source))
 	if added := find(m.project.Volumes, func(other *specfile.Volume) bool { return other.Name == volume.name }); added != nil {
 		maps.Copy(added.Annotations, annotations)
 		return nil
 	}
-	m.noteSeparation(mount, volume.name)
 
 	volumeSpec := &blixardv1.VolumeSpec{}
 	if volume.old == nil && exists(volume.root) {

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// CopiesText returns the column COPIES, such as "n1 (writer), n2 (42%), n3". node is the host of a
+// CopiesText returns the column COPIES ON, such as "n1 (writer), n2 (42%), n3". node is the host of a
 // disk that is not replicated.
 func CopiesText(node string, r *blixardv1.Replication) string {
 	if len(r.GetCopies()) == 0 {
@@ -267,7 +267,7 @@ func HostLossNote(vm *blixardv1.VM) string {
 	case lacksSystemElsewhere(vm):
 		return start + "does not start elsewhere, because no other host has its system (blixard vm explain " + vm.GetName() + ")"
 	case others == "":
-		return start + "waits for that host, because no other host has an in-sync copy of all its data"
+		return start + "is down until that host returns, because no other host has an in-sync copy of all its data"
 	case vm.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		return start + "starts on " + others + " with all its data after 'blixard node confirm-off " + status.GetNode() + "'"
 	}

@@ -54,8 +54,8 @@ test("a new VM survives the loss of its host, and a drain", async ({ page, web, 
     await expect(web.row("Nodes", new RegExp(`^${host}`))).toContainText("Drained");
     await web.audit();
     await web.go("vms/box/placement");
-    await expect(web.row("Hosts", new RegExp(`^${host}`))).toContainText(/Does not fit.*Is cordoned/);
-    await expect(web.row("Hosts", /Chosen|Fits|fit/).first()).toContainText(`${await cluster.hostOf("box")}Chosen`);
+    await expect(web.row("Hosts", new RegExp(`^${host}`))).toContainText(/Can't run it.*Is cordoned/);
+    await expect(web.row("Hosts", /Chosen|run it/).first()).toContainText(`${await cluster.hostOf("box")}Chosen`);
     await expect(web.state).toHaveText("Running");
     await web.go("nodes");
     await web.act(`Uncordon ${host}`);
@@ -186,14 +186,14 @@ test("snapshots are taken, restored, cloned and deleted", async ({ page, web, cl
   });
 });
 
-test("a forecast and a drain warn of new disks, and an offline move need not", async ({ page, web, cluster }) => {
+test("only a drain warns of a writable layer, and a forecast also of other disks", async ({ page, web, cluster }) => {
   await cluster.importDebian();
   await cluster.run("vm create box --image debian:12 --memory 64MiB --on-host-loss replace -- sleep infinity");
   const host = await cluster.hostOf("box");
-  await expect(page.getByText("1 VM would get new disks")).toBeVisible();
+  await expect(page.getByText("all VMs run again.")).toHaveText(/again\.$/);
   await web.go(`?lose=${host}`);
-  await expect(page.getByRole("status")).toContainText("1 VM would lose data");
-  await expect(web.row("Forecast", "box")).toContainText("without the data on its disks");
+  await expect(page.getByRole("status")).toContainText("1 VM would restart elsewhere");
+  await expect(web.row("Forecast", "box")).toContainText("Only the files in volumes stay");
   await web.go("nodes");
   await web.button(`Drain ${host}`).click();
   await expect(web.button("Drain")).toBeDisabled();
@@ -202,6 +202,12 @@ test("a forecast and a drain warn of new disks, and an offline move need not", a
   await web.go("vms/box");
   await web.act("Move box", { "Stop the VM, and start it on the target": true });
   await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);
+
+  await cluster.run("vm create scratch --on-host-loss replace --process -- /bin/sleep infinity");
+  await web.go("");
+  await expect(page.getByText("would restart with empty disks")).toContainText("again. scratch would");
+  await web.go(`?lose=${await cluster.hostOf("scratch")}`);
+  await expect(page.getByRole("status")).toContainText("1 VM would lose data");
 });
 
 test("a move to a host that does not respond is cancelled", async ({ page, web, cluster }) => {

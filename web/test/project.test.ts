@@ -140,7 +140,7 @@ test("a project has links, containers and backups, and gets older data back", as
 
     await web.button("Restore the volume shop_data").click();
     await web.field("Backup").selectOption({ index: await backupCount() });
-    await expect(web.dialog).toContainText(`Restarted once the data are copied: ${pod}`);
+    await expect(web.dialog).toContainText(`These VMs will restart with the restored data: ${pod}`);
     await expect(web.button("Restore")).toBeDisabled();
     await web.fill({ "Type shop_data to confirm": "shop_data" });
     await web.audit();

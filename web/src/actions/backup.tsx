@@ -91,7 +91,8 @@ function describeItem(item: RestoreItem) {
 
 function Steps({ plan }: { plan: RestorePlan }) {
   const steps = plan.items.map(describeItem);
-  if (plan.restartedVms.length) steps.push(`Restarted once the data are copied: ${plan.restartedVms.join(", ")}.`);
+  if (plan.restartedVms.length)
+    steps.push(`These VMs will restart with the restored data: ${plan.restartedVms.join(", ")}.`);
   if (plan.networks.length) steps.push(`New networks: ${plan.networks.join(", ")}.`);
 
   return (

@@ -46,7 +46,7 @@ const drain = (node: Node) =>
         .filter((vm) => hostOf(vm) === node.name && leavesDisks(vm))
         .map((vm) => vm.name)
         .join(", ");
-      return names && `The disks of these VMs are orphaned, unless the VMs move while running: ${names}.`;
+      return names && `Unless they move while running, these VMs keep only the files in their volumes: ${names}.`;
     },
     plan: ({ stop }, options) => api.node.planNodeDrain({ names: [node.name], stopLocal: !!stop }, options),
     preview: (plan) => <Moves {...plan} />,

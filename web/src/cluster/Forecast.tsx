@@ -6,18 +6,18 @@ import { Badge } from "../ui/Badge";
 import { hostLink, vmLink } from "../ui/links";
 import { Section } from "../ui/Section";
 import { Table } from "../ui/Table";
+import { losesData } from "./losses";
 import { outcomeOf } from "./picture";
 
-const getsNewDisks = (fate: LossVM) => fate.outcome === LossOutcome.RESTARTS_EMPTY;
-const newDisksReason = "The VM restarts without the data on its disks, because its spec has on_host_loss: replace";
+const restarts = (fate: LossVM) => [LossOutcome.RESTARTS, LossOutcome.RESTARTS_EMPTY].includes(fate.outcome);
 
 export function ForecastSummary({ loss }: { loss: Loss }) {
-  const moved = loss.vms.filter((fate) => fate.outcome === LossOutcome.RESTARTS).length;
-  const emptied = loss.vms.filter(getsNewDisks).length;
+  const moved = loss.vms.filter((fate) => restarts(fate) && !losesData(fate)).length;
+  const emptied = loss.vms.filter(losesData).length;
   const down = loss.vms.filter((fate) => outcomeOf(fate).tone === "bad").length;
   const effects = [
     down && `${count(down, "VM")} would be down`,
-    emptied && `${count(emptied, "VM")} would lose data and restart with new disks`,
+    emptied && `${count(emptied, "VM")} would lose data and restart with empty disks`,
     moved && `${count(moved, "VM")} would restart elsewhere`,
   ].filter((effect) => effect !== 0);
   return (
@@ -55,7 +55,7 @@ export function ForecastTable({ loss }: { loss: Loss }) {
           Outcome: (fate) => <Badge {...outcomeOf(fate)} />,
           "New host": (fate) => hostLink(fate.target),
           After: (fate) => fate.delay && duration(seconds(fate.delay)),
-          Reason: (fate) => (getsNewDisks(fate) ? newDisksReason : capitalize(fate.message)),
+          Reason: (fate) => capitalize(fate.message),
         }}
       />
       {Object.entries(lists).map(

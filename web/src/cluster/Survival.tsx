@@ -1,9 +1,9 @@
-import { isRunning, leavesDisks } from "../model/vm";
+import { hasDataDisks, isRunning, leavesDisks } from "../model/vm";
 import { alerts, areAlertsUnknown } from "../state/alerts";
 import { nodes, vms } from "../state/cluster";
 import { absentNodes } from "../state/nodes";
 import { outage, status } from "../state/status";
-import { count } from "../text/format";
+import { VMNames } from "../ui/links";
 import { Prose } from "../ui/Prose";
 
 /** One line about the losses that the cluster survives now. */
@@ -18,15 +18,18 @@ export function Survival() {
   const line = outage.value ? "" : (status.value?.rehearsal ?? "");
   if (!line) return <p class="note idle">There is no forecast for the loss of a node now.</p>;
   const survives = line.endsWith("all VMs run again.");
-  const emptied = vms.value.filter((vm) => isRunning(vm) && leavesDisks(vm)).length;
+  const emptied = vms.value.filter((vm) => isRunning(vm) && leavesDisks(vm) && hasDataDisks(vm));
   const isCalm = alerts.value?.length === 0 && !areAlertsUnknown.value;
   const calmTone = isCalm ? "good" : "idle"; // green would read as "all is well"
   return (
     <p class={`note ${survives ? calmTone : "warn"}`}>
       <Prose text={line.replace(/^Rehearsal: /, "")} />
-      {survives &&
-        emptied > 0 &&
-        ` ${count(emptied, "VM")} would get new disks after the loss of ${emptied > 1 ? "their" : "its"} host.`}
+      {survives && emptied.length > 0 && (
+        <>
+          {" "}
+          <VMNames vms={emptied} /> would restart with empty disks.
+        </>
+      )}
     </p>
   );
 }

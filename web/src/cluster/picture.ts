@@ -2,6 +2,7 @@
 import { LossOutcome, type Loss, type LossVM, type Node } from "@api/node";
 import type { VM } from "@api/vm";
 import { hostOf, memoryOf, vmState, type State } from "../model/vm";
+import { losesData } from "./losses";
 
 export interface Tile {
   vm: VM;
@@ -29,7 +30,7 @@ export interface Filter {
 const outcomes: Record<LossOutcome, State> = {
   [LossOutcome.UNSPECIFIED]: { text: "Unknown", tone: "warn" },
   [LossOutcome.RESTARTS]: { text: "Restarts", tone: "busy" },
-  [LossOutcome.RESTARTS_EMPTY]: { text: "New disks", tone: "warn" },
+  [LossOutcome.RESTARTS_EMPTY]: { text: "Empty disks", tone: "warn" },
   [LossOutcome.WAITS]: { text: "Waits", tone: "bad" },
   [LossOutcome.NO_HOST]: { text: "No host", tone: "bad" },
   [LossOutcome.ENDS]: { text: "Ends", tone: "bad" },
@@ -37,7 +38,10 @@ const outcomes: Record<LossOutcome, State> = {
   [LossOutcome.STOPPED]: { text: "Stopped", tone: "idle" },
 };
 
-export const outcomeOf = (fate: LossVM) => outcomes[fate.outcome] ?? outcomes[LossOutcome.UNSPECIFIED];
+export function outcomeOf(fate: LossVM) {
+  const isHarmless = fate.outcome === LossOutcome.RESTARTS_EMPTY && !losesData(fate);
+  return outcomes[isHarmless ? LossOutcome.RESTARTS : fate.outcome] ?? outcomes[LossOutcome.UNSPECIFIED];
+}
 
 /** Returns the picture of the cluster now, or after a loss. */
 export function arrange(nodes: Node[], vms: VM[], filter?: Filter, loss?: Loss): Box[] {

@@ -3,7 +3,7 @@ import { LossOutcome, type Node } from "@api/node";
 import { DesiredState, type VM } from "@api/vm";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { isConfirmedOff } from "../model/node";
-import { hostOf, membersOf, shouldRun, vmState } from "../model/vm";
+import { hasDataDisks, hostOf, membersOf, shouldRun, vmState } from "../model/vm";
 import { events } from "../state/cluster";
 import { absentNodes, fates } from "../state/nodes";
 import { seconds } from "../text/format";
@@ -28,7 +28,7 @@ export function outlookOf(vm: VM): Outlook {
     case LossOutcome.RESTARTS:
       return "restarts";
     case LossOutcome.RESTARTS_EMPTY:
-      return "restartsEmpty";
+      return hasDataDisks(vm) ? "restartsEmpty" : "restarts";
     case LossOutcome.NO_HOST:
       return "needsRoom";
   }

@@ -175,6 +175,9 @@ export function sizeOf(vm: VM) {
 export const leavesDisks = (vm: VM) =>
   vm.effectiveSpec?.onHostLoss === OnHostLoss.REPLACE && !!vm.status?.disks.some((disk) => !disk.replication);
 
+/** Reports whether a VM has own disks besides the writable layer of a container image. */
+export const hasDataDisks = (vm: VM) => !!vm.status?.disks.some((disk) => disk.name !== "writable-layer");
+
 /** Returns what a VM runs, in a few words. */
 export function sourceOf({ spec }: VM) {
   const source = spec?.source;

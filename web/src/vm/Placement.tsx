@@ -65,5 +65,5 @@ function Summary({ text }: { text: string }) {
 
 function stateOf({ chosen, fits }: PlacementVerdict): State {
   if (chosen) return { tone: "good", text: "Chosen" };
-  return fits ? { tone: "idle", text: "Fits" } : { tone: "warn", text: "Does not fit" };
+  return fits ? { tone: "idle", text: "Could run it" } : { tone: "warn", text: "Can't run it" };
 }

@@ -46,6 +46,9 @@ const (
 const (
 	// RecordAnnotation has a rollout.Record as JSON.
 	RecordAnnotation = "blixard/deploy"
+	// BaselineAnnotation has hashes of the local files that a deploy has copied into a volume. It is hidden like
+	// the value of a variable, because a hash confirms the guess of a short file, such as a password.
+	BaselineAnnotation = "blixard/baseline"
 	// ContainerAnnotation has the part of that record in which a container differs from its pod.
 	ContainerAnnotation = "blixard/container"
 )

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"maps"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -25,8 +26,8 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 	}
 }
 
-// HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The maps may
-// belong to the state, so they are replaced and not changed.
+// HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue, and removes
+// vmspec.BaselineAnnotation from its volumes. The maps may belong to the state, so they are replaced and not changed.
 func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect(), true, nil) }
 
 // HideVariablesOfAdmins is HideVariables for the resources in an answer that belong to a project or are guarded, and the specs that reach a host.
@@ -43,6 +44,8 @@ func hideVariables(m protoreflect.Message, hidesAll bool, isGuarded func(proto.M
 		hidesAll = hidesAll || vmspec.HasHostAccess(message)
 	case *blixardv1.VM, *blixardv1.Snapshot:
 		hidesAll = hidesAll || isGuarded(message)
+	case *blixardv1.Volume:
+		hideBaseline(message)
 	}
 
 	for _, field := range fieldsWithVariables(m.Descriptor()) {
@@ -74,6 +77,15 @@ func hideVariables(m protoreflect.Message, hidesAll bool, isGuarded func(proto.M
 	}
 }
 
+// hideBaseline removes the hashes of a volume's files, which only a deploy needs.
+func hideBaseline(volume *blixardv1.Volume) {
+	if volume.Annotations[vmspec.BaselineAnnotation] == "" {
+		return
+	}
+	volume.Annotations = maps.Clone(volume.Annotations)
+	delete(volume.Annotations, vmspec.BaselineAnnotation)
+}
+
 func isVariables(f protoreflect.FieldDescriptor) bool { return f.IsMap() && f.Name() == "env" }
 
 // variableFields caches fieldsWithVariables, so that a list of thousands of VMs is not searched field by field.
@@ -95,7 +107,7 @@ func fieldsWithVariables(m protoreflect.MessageDescriptor) []protoreflect.FieldD
 	return list
 }
 
-// leadsToVariables reports whether a field has variables at any depth. seen ends the search in recursive types.
+// leadsToVariables reports whether a field has variables or volumes at any depth. seen ends the search in recursive types.
 func leadsToVariables(f protoreflect.FieldDescriptor, seen map[protoreflect.FullName]bool) bool {
 	if isVariables(f) {
 		return true
@@ -103,6 +115,9 @@ func leadsToVariables(f protoreflect.FieldDescriptor, seen map[protoreflect.Full
 	m := f.Message()
 	if m == nil || seen[m.FullName()] {
 		return false
+	}
+	if m == (&blixardv1.Volume{}).ProtoReflect().Descriptor() {
+		return true
 	}
 
 	seen[m.FullName()] = true

@@ -39,6 +39,19 @@ func TestHidingVariablesLeavesTheStoredSpecAlone(t *testing.T) {
 	}
 }
 
+func TestViewerReadsNoHashesOfCopiedFiles(t *testing.T) {
+	stored := map[string]string{vmspec.BaselineAnnotation: "hashes", "note": "public"}
+	answer := &blixardv1.ListVolumesResponse{Volumes: []*blixardv1.Volume{{Annotations: stored}}}
+	HideVariables(answer)
+
+	if got := answer.Volumes[0].Annotations; len(got) != 1 || got["note"] != "public" {
+		t.Errorf("the answer has the annotations %v, want only the note", got)
+	}
+	if stored[vmspec.BaselineAnnotation] != "hashes" {
+		t.Errorf("the state has lost its baseline: %v", stored)
+	}
+}
+
 // Validation sees a client's spec as it was sent, so it must handle each combination of fields.
 func TestAnySpecIsValidOrHasAFieldToBlame(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

@@ -21,8 +21,6 @@ const (
 	secretAnnotation = "blixard/version-of"
 	// DirectoryAnnotation has the local directory that was copied into a volume. The keys of its details begin with this one.
 	DirectoryAnnotation = "blixard/directory"
-	// BaselineAnnotation has hashes of the local files that have reached such a volume. A plan sets it only on a new volume.
-	BaselineAnnotation = "blixard/baseline"
 	// unnamedDisk begins the name of the disk of an unnamed volume.
 	unnamedDisk = "unnamed-"
 

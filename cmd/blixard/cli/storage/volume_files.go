@@ -78,7 +78,7 @@ func (c *volumeImportCmd) recordImport(cli *cmdclient.Client) (*blixardv1.Volume
 	return cli.API.Volume.UpdateVolume(cli.Context(), &blixardv1.UpdateVolumeRequest{
 		Name:        c.Name,
 		Annotations: map[string]string{rollout.ImportAnnotation: time.Now().UTC().Format(time.RFC3339Nano)},
-		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation, "annotations." + rollout.BaselineAnnotation},
+		UpdateMask:  []string{"annotations." + rollout.ImportAnnotation, "annotations." + vmspec.BaselineAnnotation},
 	})
 }
 

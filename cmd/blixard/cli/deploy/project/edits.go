@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -87,7 +88,7 @@ func (d *copiedDirectory) compare() {
 	}
 	older := d.readLocal(copied)
 
-	stored, isStored := parseBaseline(old.GetAnnotations()[rollout.BaselineAnnotation])
+	stored, isStored := parseBaseline(old.GetAnnotations()[vmspec.BaselineAnnotation])
 	switch {
 	case isStored:
 		d.baseline = stored
@@ -247,15 +248,15 @@ func (e *Edits) Record(ctx context.Context, cli *cmdclient.Client) error {
 		if !b.fits() && len(d.unsent) == 0 {
 			b = newBaseline(d.volume.root, d.local)
 		}
-		if old == nil || !b.fits() || b.String() == old.Annotations[rollout.BaselineAnnotation] {
+		if old == nil || !b.fits() || b.String() == old.Annotations[vmspec.BaselineAnnotation] {
 			continue
 		}
 
 		_, err := cli.API.Volume.UpdateVolume(ctx, &blixardv1.UpdateVolumeRequest{
 			Name:        old.Name,
 			Uid:         old.Uid,
-			Annotations: map[string]string{rollout.BaselineAnnotation: b.String()},
-			UpdateMask:  []string{"annotations." + rollout.BaselineAnnotation},
+			Annotations: map[string]string{vmspec.BaselineAnnotation: b.String()},
+			UpdateMask:  []string{"annotations." + vmspec.BaselineAnnotation},
 		})
 		errs = append(errs, err)
 	}

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/guest/archive"
 )
@@ -41,7 +41,7 @@ func compareWith(root string, first *copiedDirectory) *copiedDirectory {
 		mounts:  []serviceMount{{service: "app", vm: "app", LocalMount: specfile.LocalMount{Source: root, Target: "/conf"}}},
 	}
 	if first != nil {
-		d.volume.old = &blixardv1.Volume{Annotations: map[string]string{rollout.BaselineAnnotation: first.baseline.String()}}
+		d.volume.old = &blixardv1.Volume{Annotations: map[string]string{vmspec.BaselineAnnotation: first.baseline.String()}}
 	}
 	d.compare()
 	return d

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/compose"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -289,7 +290,7 @@ func (m mounter) addVolume(mount specfile.LocalMount, volume localVolume, disk s
 		volumeSpec.SizeBytes = size
 	}
 	if volume.old == nil {
-		annotations[rollout.BaselineAnnotation] = m.compareDirectory(mount, volume).baseline.String()
+		annotations[vmspec.BaselineAnnotation] = m.compareDirectory(mount, volume).baseline.String()
 	}
 	m.project.Volumes = append(m.project.Volumes, &specfile.Volume{
 		Resource: specfile.Resource{Name: volume.name, Annotations: annotations, Position: mount.Position},

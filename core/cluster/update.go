@@ -13,6 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
@@ -542,7 +543,23 @@ func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.R
 	if refusal := s.checkNotBusy(vm, requests); refusal != nil {
 		return refusal
 	}
-	return s.checkUpdateFits(vm, node, spec)
+	if refusal := s.checkUpdateFits(vm, node, spec); refusal != nil {
+		return refusal
+	}
+	return checkHypervisorKept(vm, spec)
+}
+
+// checkHypervisorKept refuses a spec that needs another hypervisor than that of the VM's placement, which an update
+// does not change. A VM that Nix builds brings its own.
+func checkHypervisorKept(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
+	placed := hypervisor.Get(vm.Placement.Hypervisor)
+	if vmspec.NixBuilt(spec) || placed == nil {
+		return nil
+	}
+	if slices.Contains(vmspec.Kinds(spec, vmspec.Wanted(spec)), placed) {
+		return nil
+	}
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.HypervisorChanged, vm.Name, placed.Name)
 }
 
 // claimResources gives an updated VM the addresses and the volumes of its spec, or returns a refusal.

@@ -581,3 +581,17 @@ func TestRollbackCreatesNoDisk(t *testing.T) {
 	s.accept(&logv1.DeleteVolumeOp{Name: disk.Name})
 	s.refuse(&logv1.RollbackVMOp{Name: "db"}, codePrecondition, text.RollbackWithoutDisk, "db", "a.img")
 }
+
+func TestUpdateCannotChangeTheHypervisorOfAPlacedVM(t *testing.T) {
+	const firecracker = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	s := equippedScene(t)
+	s.runVM("web", edited(imageSpec(), fields{"Hypervisor": kindQEMU}))
+	s.changeFacts(s.VM("web").Placement.Node, fields{
+		"Hypervisors": []*logv1.HypervisorFact{{Hypervisor: kindQEMU, Kvm: true}, {Hypervisor: firecracker, Kvm: true}},
+	})
+
+	s.refuse(updateCmd("web", edited(imageSpec(), fields{"Hypervisor": firecracker})), codePrecondition, text.HypervisorChanged, "web", "qemu")
+
+	// A spec that leaves the choice to Blixard suits the present one.
+	s.accept(updateCmd("web", edited(imageSpec(), fields{"Hypervisor": blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED})))
+}

@@ -57,8 +57,10 @@ var (
 	ImageNeeded      = define("ImageNeeded",
 		"the image %[1]s is the kernel or the initrd of VMs with container images",
 		"choose another kernel first: 'blixard kernel use'")
-	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list -a' shows the existing ones")
-	Initialised   = define("Initialised", "the cluster is initialised already", "")
+	ImageNotFound     = define("ImageNotFound", "no image is named %[1]s", "'blixard image list -a' shows the existing ones")
+	Initialised       = define("Initialised", "the cluster is initialised already", "")
+	HypervisorChanged = define("HypervisorChanged", "the VM %[1]s runs under %[2]s, and an update can't change its hypervisor",
+		"use only settings that %[2]s supports, or delete the VM and create it again; its named volumes are kept")
 	KernelChanged = define("KernelChanged", "an update can't change the kernel, initrd or modules of a VM with a container image",
 		"set kernel_version to a version of 'blixard kernel list', or create another VM")
 	KindChanged  = define("KindChanged", "an update can't change the kind of a VM", "create another VM")

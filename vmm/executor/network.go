@@ -179,8 +179,8 @@ func (v *vm) nicsOf(assignment *logv1.Assignment) ([]network.NIC, error) {
 		return nil, err
 	}
 
-	// Only its build shows the hypervisor of a Nix runner, so the assignment may have none.
-	mayBeQEMU := assignment.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU || assignment.Hypervisor == 0
+	// Only its build shows the hypervisor of a Nix runner, so the assignment may have none, or an earlier one.
+	mayBeQEMU := v.rec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU || v.rec.Hypervisor == 0
 	for i, nic := range nics {
 		isRouted := nic.GuestConfig.Network != ""
 		switch {

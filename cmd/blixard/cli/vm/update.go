@@ -43,7 +43,8 @@ func (*updateCmd) Help() string {
 		"So does --memory, up to the amount at the last start.\n\n" +
 		"Variables, labels, volumes and disks are added to those of the VM. " +
 		"Other repeatable flags replace their list, and the value none empties it (except in --group-add). " +
-		"--pull always follows a tag that has moved."
+		"--pull always follows a tag that has moved.\n\n" +
+		"'blixard ps' has the names of VMs. For a service of a project, also change its file, or the next deploy may undo the update."
 }
 
 func (c *updateCmd) Run(cli *cmdclient.Client) error {
@@ -162,28 +163,56 @@ func (c *updateCmd) updateAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 		return validateVMs(cli, "changed", names, prepare, update)
 	}
 
-	return cli.ChangeVMs("update", names, prepare, update, func(vm *blixardv1.VM) []blixardv1.VMCondition {
-		if c.CPUShares != nil {
-			warnWithoutCPUWeights(cli, vm)
+	return cli.ChangeAll(names, prepare, func(id, name string) (*cmdclient.Change, error) {
+		vm, err := update(id, name)
+		if err != nil {
+			return nil, err
 		}
-
-		const isNew = false
-		cli.WarnOfTies(vm, isNew)
-
-		oldCopyCount := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
-		changesCopyCount := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopyCount
-
-		conditions := upToDate(vm)
-		if c.Memory != nil {
-			conditions = append(conditions, blixardv1.VMCondition_VM_CONDITION_RESIZED)
-		}
-
-		// Another host must also get a new system.
-		if !changesCopyCount && !vmspec.NixBuilt(vm.GetEffectiveSpec()) {
-			return conditions
-		}
-		return untilCopied(cli, vm, conditions...)
+		return c.awaitUpdate(cli, byName[name].Existing, vm, len(names) > 1), nil
 	})
+}
+
+// awaitUpdate returns the wait for an update that the cluster has accepted. several is set if the command has other VMs too.
+func (c *updateCmd) awaitUpdate(cli *cmdclient.Client, old, vm *blixardv1.VM, several bool) *cmdclient.Change {
+	if c.CPUShares != nil {
+		warnWithoutCPUWeights(cli, vm)
+	}
+
+	const isNew = false
+	cli.WarnOfTies(vm, isNew)
+
+	before := old.GetEffectiveSpec()
+	after := vm.GetEffectiveSpec()
+	changesMemory := c.Memory != nil || after.GetMemoryBytes() != before.GetMemoryBytes()
+	changesCopyCount := c.Copies != nil || after.GetCopies() != before.GetCopies()
+
+	conditions := upToDate(vm)
+	if changesMemory {
+		conditions = append(conditions, blixardv1.VMCondition_VM_CONDITION_RESIZED)
+	}
+	if changesCopyCount || vmspec.NixBuilt(after) { // another host must also get a new system
+		conditions = untilCopied(cli, vm, conditions...)
+	}
+
+	change := cli.NewVMChange("update", vm, several, conditions...)
+	if changesMemory {
+		change.Finish = func() error { return checkResized(cli, vm.Name) }
+	}
+	return change
+}
+
+// checkResized returns an error if the host has failed to change the memory of a running guest.
+func checkResized(cli *cmdclient.Client, name string) error {
+	vm, err := cli.GetVM(name)
+	if err != nil || vm.GetStatus().GetMemoryMessage() == "" {
+		return err
+	}
+	return &failure.Failure{
+		Code: failure.ExitPartial,
+		What: "the spec of " + name + " has the new memory size, but its running guest does not",
+		Why:  output.OneLine(vm.Status.MemoryMessage),
+		Next: "blixard vm restart " + name,
+	}
 }
 
 // completeUpdate completes the draft of an existing VM. With --image or --pull, the VM follows its tag in the cluster.

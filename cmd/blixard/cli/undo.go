@@ -15,9 +15,9 @@ var Undos = []Undo{
 	{"undo a deploy", "project rollback", "the earlier specs, with today's data"},
 	{"undo a 'vm update'", "vm rollback", "an earlier spec, with today's data"},
 	{"revert one VM", "snapshot restore", "the memory and disks of a snapshot"},
-	{"undelete a volume", "disk restore", "a disk of the trash, or an orphaned one"},
+	{"undelete a volume", "disk restore", "a deleted or replaced disk"},
 	{"get older data", "backup restore", "a project, VM or volume of a backup"},
-	{"replace a cluster", "cluster restore", "all specs and users; data with a sheet"},
+	{"replace a cluster", "cluster restore", "all specs and users, and their backups"},
 }
 
 // UndoNotes follow the table.

@@ -215,7 +215,7 @@ func checkBuiltImagesExpire(t *testing.T, c *Cluster, dir string) {
 	c.Must("compose", "-f", dir+"/compose.yaml", "-f", dir+"/compose.override.yaml", "build", "web")
 	awaitImages(4, "the new image is stored")
 
-	c.Must("cluster", "settings", "set", "--image-retention", "10s")
+	c.Must("cluster", "settings", "update", "--image-retention", "10s")
 	awaitImages(3, "the image that no VM has used expires")
 
 	c.Must("tag", strings.TrimSpace(c.Must("inspect", "-f", "{{.Config.Image}}", "job")), "job:good")

@@ -119,7 +119,7 @@ func newBlixardEngine(t testing.TB) *engine {
 	e.env = slices.Concat(e.env, newLocal(t).env, []string{"BLIXARD_TIMEOUT=" + bootTimeout.String(), "SMALL=--size 64m"})
 	e.listContainers = "docker vm list -o name"
 	e.listVolumes = "docker volume list -o name"
-	e.load = `docker image import "$1" "$2"`
+	e.load = `docker load -i "$1" --name "$2"`
 	orPanic(0, e.setUp("debian")) // starts the cluster
 	return e
 }

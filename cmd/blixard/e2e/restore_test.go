@@ -140,7 +140,7 @@ func TestBackupAndRestoreRefuseMistakes(t *testing.T) {
 	c := startCluster(t, 2)
 	file := c.backUpState()
 	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "save-state", file)
-	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "save-state", c.dir)
+	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.state")}, "cluster", "save-state", c.dir)
 	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "save-state", filepath.Join(c.dir, "no", "where"))
 
 	whole := orPanic(os.ReadFile(file))

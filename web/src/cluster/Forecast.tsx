@@ -48,7 +48,7 @@ export function ForecastTable({ loss }: { loss: Loss }) {
       <Table
         label="Forecast"
         rows={loss.vms}
-        empty="No VM is affected."
+        empty="No VM would be affected."
         wide="Reason"
         columns={{
           VM: (fate) => vmLink(fate.vm),

@@ -22,7 +22,7 @@ import (
 // choice has the arguments with which restore and verify choose their backups.
 type choice struct {
 	What string `arg:"" name:"name" help:"Project, VM or volume, also a deleted one. Write project/NAME, vm/NAME or volume/NAME if several have the name." predictor:"vm"`
-	At   string `placeholder:"WHEN" help:"Use the last backup until yesterday, 3d, 2026-05-01 or '2026-05-01 14:30', or that with an id (default: the newest)."`
+	At   string `placeholder:"WHEN" help:"Use the last backup up to a time ('2026-05-01 14:30'), an age (8h, 3d) or the end of a day (yesterday, 2026-05-01), or an id from 'blixard backup list' (default: the newest)."`
 	Node string `placeholder:"NODE" help:"Host for the data, unless their VM is on another one (default: any with enough space)." predictor:"node"`
 	cmdclient.ReuseFlag
 }

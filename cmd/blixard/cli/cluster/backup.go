@@ -34,7 +34,7 @@ func (c *saveStateCmd) Run(cli *cmdclient.Client) error {
 	if cli.Format.IsData() {
 		return cli.PrintData(header)
 	}
-	fmt.Fprintf(cli.Out, "%s has the configuration of %s (cluster %s).\nThe backup does not include disks or images.\n",
+	fmt.Fprintf(cli.Out, "%s has the configuration of %s (cluster %s).\nThe file does not include disks or images.\n",
 		c.File, DescribeContents(header), header.GetClusterId())
 	return nil
 }
@@ -51,7 +51,7 @@ func (c *saveStateCmd) writeFile(cli *cmdclient.Client) (*blixardv1.ClusterBacku
 	}
 
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return nil, fmt.Errorf("verify the backup: %w", err)
+		return nil, fmt.Errorf("verify the file: %w", err)
 	}
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
@@ -71,8 +71,8 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: path + " is a directory",
-			Why:  "a backup is a single file",
-			Next: "blixard cluster save-state " + filepath.Join(path, "cluster.backup"),
+			Why:  "the state is saved in a single file",
+			Next: "blixard cluster save-state " + filepath.Join(path, "cluster.state"),
 		}
 	case t.Yes:
 		return nil
@@ -80,7 +80,7 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: path + " exists",
-			Why:  "the file may be the only good backup of this cluster",
+			Why:  "the file may be the only saved state of this cluster",
 			Next: "use another file name, or overwrite the file with -y",
 		}
 	}

@@ -28,7 +28,8 @@ type nodeDrainCmd struct {
 
 // Help returns the details for --help.
 func (*nodeDrainCmd) Help() string {
-	return "The drain continues if this command ends. 'blixard node uncordon' ends it."
+	return "The copies of disks move too. When the command has succeeded, you can shut the machine down as usual.\n\n" +
+		"The drain continues if this command ends. 'blixard node uncordon' ends it."
 }
 
 func (c *nodeDrainCmd) Run(cli *cmdclient.Client) error {

@@ -244,9 +244,14 @@ func changeNodesQuietly(cli *cmdclient.Client, names []string, request func(id, 
 }
 
 type nodeInviteCmd struct {
-	Role string        `enum:"auto,server,standby,host" default:"auto" help:"server, standby (no vote), host or auto: a server until three vote."`
+	Role string        `enum:"auto,server,standby,host" default:"auto" help:"server (votes), standby (a server without a vote), host (only runs VMs), or auto: a server if the cluster has fewer than three."`
 	TTL  time.Duration `name:"ttl" default:"1h" help:"How long the invitation is valid."`
 	AdvertiseFlag
+}
+
+func (*nodeInviteCmd) Help() string {
+	return "Install Blixard on the new machine, and run the printed 'blixard cluster join' there as root. " +
+		"The node is named after the machine's host name."
 }
 
 func (c *nodeInviteCmd) Run(cli *cmdclient.Client) error {

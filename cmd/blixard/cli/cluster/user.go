@@ -29,6 +29,12 @@ type userInviteCmd struct {
 	AdvertiseFlag
 }
 
+func (*userInviteCmd) Help() string {
+	return "A viewer reads specs, logs and events. An operator also starts, stops and moves VMs. " +
+		"An editor also creates, changes and enters VMs that belong to no project. An admin may do everything, including deploys.\n\n" +
+		"A role applies to the whole cluster, and can't be limited to one project."
+}
+
 func (c *userInviteCmd) Run(cli *cmdclient.Client) error {
 	all, err := cli.API.Access.ListUsers(cli.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {

@@ -44,7 +44,7 @@ func (a ProjectArgs) run(ctx context.Context, c *Cmd, flags *cmdclient.Flags, op
 // DeleteCmd is 'blixard project delete'.
 type DeleteCmd struct {
 	ProjectArgs
-	Volumes bool `short:"v" help:"Also delete the project's volumes, and the disks of its VMs."`
+	Volumes bool `short:"v" help:"Also delete the project's volumes, including the copies of its directories, and the disks of its VMs."`
 	cmdclient.PurgeFlag
 }
 

@@ -16,7 +16,7 @@ type NetworkFlags struct {
 	Publish    []string `short:"p" sep:"none" placeholder:"[[ADDRESS:]HOST:]GUEST[/udp]" help:"Port or range to publish. Repeatable."`
 	Network    []string `aliases:"net" sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network or none (default: default). Repeatable." predictor:"network"`
 	Alias      []string `name:"network-alias" aliases:"net-alias" placeholder:"NAME" help:"Additional name of the VM in its networks. Repeatable."`
-	Domain     []string `placeholder:"NAME[:PORT][/PATH]" help:"Public name at which the ingress serves the VM with HTTPS, or after http:// without. Repeatable."`
+	Domain     []string `placeholder:"NAME[:PORT][/PATH]" help:"Serve the guest's PORT at https://NAME; needs 'blixard ingress enable'. Write http://NAME for plain HTTP. Repeatable."`
 	IP         string   `name:"ip" placeholder:"ADDRESS" help:"IPv4 address in the first network (default: a free one)."`
 	MacAddress string   `placeholder:"MAC" help:"MAC address in the first network."`
 }

@@ -590,7 +590,7 @@ func TestUpdateCannotChangeTheHypervisorOfAPlacedVM(t *testing.T) {
 		"Hypervisors": []*logv1.HypervisorFact{{Hypervisor: kindQEMU, Kvm: true}, {Hypervisor: firecracker, Kvm: true}},
 	})
 
-	s.refuse(updateCmd("web", edited(imageSpec(), fields{"Hypervisor": firecracker})), codePrecondition, text.HypervisorChanged, "web", "qemu")
+	s.refuse(updateCmd("web", edited(imageSpec(), fields{"Hypervisor": firecracker})), codePrecondition, text.HypervisorChanged, "web", "QEMU")
 
 	// A spec that leaves the choice to Blixard suits the present one.
 	s.accept(updateCmd("web", edited(imageSpec(), fields{"Hypervisor": blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED})))

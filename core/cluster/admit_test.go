@@ -207,6 +207,6 @@ func TestExplainNamesWhatKeepsAVMFromStarting(t *testing.T) {
 	s.addVM("new", statelessSpec(onlyOn("ant")))
 	for _, vm := range []string{"web", "new"} {
 		e, _ := s.Explain(vm, 0)
-		wantValues(t, e.Verdicts[0].Reasons, "has 192 MiB of free memory, and 300 MiB are needed", "reserved there: big (8000 MiB)")
+		wantValues(t, e.Verdicts[0].Reasons, "has 192 MiB of free memory, and 300 MiB are needed", "its reservations include big (8000 MiB)")
 	}
 }

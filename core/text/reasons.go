@@ -194,7 +194,7 @@ var (
 	VolumeIsHostFile = define("VolumeIsHostFile", "the volume %[1]s is a file on its host", "")
 	VolumeNotArrived = define("VolumeNotArrived", "the volume's data have not been copied to %[1]s yet", "")
 	VolumeNotCreated = define("VolumeNotCreated", "%[1]s has not created it yet", "")
-	UsedBy           = define("UsedBy", "reserved there: %[1]s", "")
+	UsedBy           = define("UsedBy", "its reservations include %[1]s", "")
 	UsesCPUs         = define("UsesCPUs", "%[1]s (%[2]s vCPU)", "")
 	UsesMiB          = define("UsesMiB", "%[1]s (%[2]s MiB)", "")
 	VolumeShared     = define("VolumeShared", "%[1]s also uses its volume %[2]s", "")

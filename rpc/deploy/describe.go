@@ -36,7 +36,8 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 	for _, g := range describedGroups(p) {
 		item := describeService(p, g)
 		if blocked := Blocked(g); blocked != nil {
-			item.Effect = "no host can run it: " + blocked.Outcome.NoHostReason
+			const noHost = "no host can run it: " // only some reasons begin with this
+			item.Effect = noHost + strings.TrimPrefix(blocked.Outcome.NoHostReason, noHost)
 			if blocked.Outcome.NoHostReason == "" {
 				item.Effect = "refused: " + blocked.Outcome.Refusal.GetMessage()
 			}

@@ -87,7 +87,7 @@ func (p *Plan) describeClients(name string, spec *blixardv1.VMSpec, ports []*bli
 		return ""
 	}
 	if withRoot == 0 {
-		return name + " sees a private address instead of those of its clients, because no host runs Blixard's network as root."
+		return name + " can't see the IP addresses of its clients, because Blixard forwards ports through a proxy on hosts where it doesn't run as root."
 	}
 
 	note := name + " sees the addresses of the clients that connect to a host where it runs; "

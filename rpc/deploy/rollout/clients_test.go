@@ -24,7 +24,7 @@ func TestPlanSaysWhatServiceSeesOfItsClients(t *testing.T) {
 		{name: "one host", hosts: 1, mode: root, address: "0.0.0.0"},
 		{name: "loopback", hosts: 2, mode: root, address: "127.0.0.1"},
 		{name: "IPv6", hosts: 1, mode: root, want: "sees IPv6 clients with a private address"},
-		{name: "no root", hosts: 1, mode: rootless, want: "web sees a private address instead"},
+		{name: "no root", hosts: 1, mode: rootless, want: "web can't see the IP addresses"},
 		{name: "two hosts", hosts: 2, mode: root, want: "private address. If it needs the real ones, 'blixard address update 192.0.2.50 --service shop/web'"},
 		{name: "host mode", hosts: 2, mode: root, hostMode: true, want: "other hosts refuse them"},
 		{name: "followed", hosts: 2, mode: root, followed: "shop/web", want: "192.0.2.50 follows it"},
@@ -52,7 +52,7 @@ func TestPlanSaysWhichClientsAServiceInAPodSees(t *testing.T) {
 	web.Spec.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 80, GuestPort: 80}}}}
 
 	notes := strings.Join(cluster.planOf(shop(web, service("worker", "w:1", "data"))).Notes, "\n")
-	if !strings.Contains(notes, "web sees a private address") {
+	if !strings.Contains(notes, "web can't see the IP addresses") {
 		t.Errorf("the notes are %q", notes)
 	}
 }

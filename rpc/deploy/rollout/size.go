@@ -125,7 +125,7 @@ func (c *Change) grownSize(service *Group, memory MemoryRange, hosts []*blixardv
 
 // noteFullReservation explains what a host that can't overcommit means for a service.
 func (p *Plan) noteFullReservation(spec *blixardv1.VMSpec, host *blixardv1.Node) {
-	const cause = "because Blixard can't use the cgroup memory controller on %s."
+	const cause = "because it may have to run on %s, where Blixard can't use the cgroup memory controller to share unused memory."
 	switch {
 	case spec.MemoryBytes == 0:
 		addOnce(&p.Notes, "Each service without a mem_limit gets a fixed 512 MiB, "+cause, host.Name)

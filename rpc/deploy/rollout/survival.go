@@ -236,7 +236,7 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 		case lost != nil && len(lost.Ties) > 0:
 			tied = append(tied, g.Name)
 		case lost != nil:
-			add(lost.Name, "would not survive the loss of its host: "+p.explainLoss(byVM[lost.Name]))
+			add(lost.Name, "would not survive the loss of its host: "+p.explainLoss(lost, byVM[lost.Name]))
 		case first != nil:
 			predicate := "survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
 			if name := p.lostDependency(g, isLost); name != "" {
@@ -293,9 +293,15 @@ func (p *Plan) whyNoQuorum(forecast *blixardv1.HostLossForecast) string {
 	return "that needs three machines that vote, and two that run VMs; see 'blixard node list'"
 }
 
-func (p *Plan) explainLoss(forecast *blixardv1.HostLossForecast) string {
-	if rehearse.Reason(forecast.Reason) == rehearse.NoQuorum {
+func (p *Plan) explainLoss(c *Change, forecast *blixardv1.HostLossForecast) string {
+	reason := rehearse.Reason(forecast.Reason)
+	if reason == rehearse.NoQuorum {
 		return p.whyNoQuorum(forecast)
+	}
+
+	// The forecast counts each copy of a new VM as in sync, so this one has got no host.
+	if reason == rehearse.NoInSyncCopy && c.Before == nil {
+		return "no other host can take its second copy now; check their free disk space with 'blixard node list -o wide'"
 	}
 	return forecast.Message
 }

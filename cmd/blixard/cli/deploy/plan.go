@@ -157,7 +157,7 @@ func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 		Code: failure.ExitConflict,
 		What: output.OneLine(what),
 		Why:  change.Outcome.NoHostReason,
-		Next: "add a host, or change what is needed: memory, CPUs, labels, or the sizes of volumes, of which a tenth is reserved",
+		Next: "add a host, or ask for less of what is missing; each volume, and the files of each container, reserve a tenth of their size limit on disk",
 	}
 
 	if refusal := change.Outcome.Refusal; refusal != nil {

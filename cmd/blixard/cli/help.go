@@ -31,7 +31,7 @@ Applications:
   status    Show whether all is well: nodes, projects, backups. See also alert.
   deploy    Create or update the project of a compose file or a flake.
   project   List, roll back or delete projects.
-  vm        Change one VM (update), move it (migrate), or ask why (explain).
+  vm        List VMs with their machines (list), or update, migrate, explain.
   ingress   Serve domains with HTTPS.
   backup    Back up each night (enable) or now (create). See also snapshot.
 

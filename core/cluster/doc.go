@@ -42,9 +42,10 @@
 // instance counts as possibly running and keeps its resources. Only three events release it:
 //   - The host reports, in its current epoch, that it has received the removal and that no process
 //     of the instance remains (report.go).
-//   - The epoch is fenced, and the instance has a SHORT lease (fence.go).
-//   - An operator declares the host permanently lost, and the fence for the instance's lease class
-//     has been applied. Without a lease, the operator must confirm that the machine is off (lost.go).
+//   - The fence for the instance's lease class has been applied (fence.go). With a LONG lease, the VM still stays unless
+//     it has to leave, for example because it is deleted or its host is removed as lost.
+//   - An operator has confirmed that the machine is off, and the leader has turned that into a fence (lost.go). This
+//     is the only fence that ends an instance without a lease.
 //
 // Placement.lease is the loosest lease class under which the instance may be running. Apply loosens
 // it before the host is notified, and tightens it only after the host's acknowledgement. This lets a

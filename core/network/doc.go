@@ -1,5 +1,5 @@
-// Package network makes the cluster's decisions about networks: addresses, published ports, floating addresses and
-// services. Hosts receive the result as one table, and vmm/network carries it out. The package does no I/O.
+// Package network makes the cluster's decisions about networks: addresses, published ports, floating addresses,
+// services and domains. Hosts receive the result as one table, and vmm/network carries it out. The package does no I/O.
 //
 // # Addresses and ports
 //
@@ -36,5 +36,6 @@
 // the connections through the old holder. A move needs no fence. Each host offers all published ports, so
 // two holders do no harm. netplan.Holder has the host's side.
 //
-// For an address that follows a service, a host with a healthy replica is better than one without.
+// For an address that follows a service, a host with a healthy replica is better than one without. The firewalls of the
+// hosts count before that, because a blocked port is an outage (firewall.go).
 package network

@@ -1,5 +1,5 @@
 // Package rehearse tries commands on a copy of the cluster's state. The copy runs the same Apply as the
-// servers, so a forecast follows the rules of the real placement.
+// leader, so a forecast follows the rules of the real placement.
 package rehearse
 
 import (

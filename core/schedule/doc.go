@@ -11,7 +11,7 @@
 //
 // This order spreads VMs over the emptiest hosts, and evenly over equal ones. The caller keeps its
 // hosts in this order (see [Host.Key]). Package placement does that, and leaves out most hosts
-// that don't fit.
+// that don't fit. For the replica of a service, Choose prefers the hosts and zones with the fewest other replicas.
 //
 // Hypervisors and their capabilities are opaque numbers and bits here. The Requirements supply their names
 // for messages.
@@ -19,5 +19,5 @@
 // Each reason that rules out a host is an [Obstacle]. A host fits exactly when it has none, so
 // choices and explanations always agree.
 //
-// The package has no clock and no state, and gives the same result on every replica.
+// The package has no clock and no state, so the same arguments give the same result.
 package schedule

@@ -4,7 +4,7 @@
 //
 //	spec ──Render──► files ──nix build──► a microvm.nix runner
 //
-// Render is a pure function: the same spec and pins give the same bytes, so a hash of the files
+// Render is a pure function: the same arguments give the same bytes, so a hash of the files
 // identifies the build. Render does no I/O. For a module that is an artifact, it returns only the
 // digest, and the caller supplies the content.
 //
@@ -12,7 +12,8 @@
 //
 //	flake.nix              inputs, and blixard.vms.NAME
 //	flake.lock             the operator's pins, if any
-//	modules/00-inline.nix  each inline or file module, in the order of the spec
+//	modules/00-inline.nix  each inline module, numbered in the order of the spec
+//	modules/01-file.nix    the same for a module that is an artifact
 //	blixard-modules/...    Blixard's modules, unless the pins name another source
 //
 // The outputs are nixosConfigurations.NAME and the runner, packages.SYSTEM.NAME, for each of

@@ -1,5 +1,5 @@
-// Package vocab has the fixed words of Blixard's protocols: the reasons of VMs, nodes and errors, the types of events,
-// and the kinds and states in the plan of a deploy.
+// Package vocab has the fixed words of Blixard's protocols: the reasons of VMs, nodes, domains, firewalls and errors,
+// the types of events, and the kinds and states in the plan of a deploy.
 //
 // In protobuf messages these words are strings, so that a program can show and pass on a word of a newer version. In
 // Go, each vocabulary has a type, so that a misspelled word does not compile. A function reads the word from a message:

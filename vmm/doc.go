@@ -19,11 +19,10 @@
 //	           ┌──────────── backoff ───────────┐
 //	           ▼                                │
 //	Pending ─► Building ─► Starting ─► Running ─┴► Failed
-//	                          │           │
-//	                          │        │ ▲
-//	                          │        ▼ │
-//	                          │       Paused
-//	                          └► Stopping ◄┘─► Stopped, Deleting
+//	                          │         │   ▲
+//	                          │         │   └─► Paused
+//	                          │         ▼
+//	                          └────► Stopping ─► Stopped, Deleting
 //
 // The containers of a pod are supervised in the same way, inside a running instance: see pod.go. Health checks and
 // services apply to a workload, which is a whole VM or one such container.

@@ -15,7 +15,7 @@
 // Everything else is optional, and found by a type assertion:
 //
 //	drivers    Builder, Restorer, Receiver, TSCReporter
-//	monitors   Saver, Ballooner, DiskCounter, migrate.Origin, migrate.Target
+//	monitors   Saver, Ballooner, DiskCounter, Capturer, migrate.Origin, migrate.Target
 //
 // A hypervisor is not trusted. Each request has a deadline, and [DialHypervisor] verifies the peer.
 package driver

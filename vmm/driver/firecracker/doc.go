@@ -21,7 +21,8 @@
 //	on the host                      in the jail
 //	RUN/v/<uid>/jail/                /  in memory, with a copy of Firecracker
 //	RUN/v/<uid>/h/                   /run/      with the sockets of the API and of vsock
-//	RUN/v/<uid>/{config.json,vmm.log}  /config.json, /vmm.log
+//	RUN/v/<uid>/config.json          /config.json
+//	RUN/v/<uid>/vmm.log.pipe         /vmm.log   a FIFO to the shim
 //	the kernel and the initrd        /kernel, /initrd
 //	each disk and volume             /drives/NAME
 //	STATE/vms/<uid>/saved/           /saved/     for a new snapshot

@@ -1,5 +1,5 @@
-// Package microvm builds and runs the runners of microvm.nix, with any hypervisor. The shim's steps
-// replace the systemd units of microvm.nix's host module:
+// Package microvm builds and runs the runners of microvm.nix, with QEMU, cloud-hypervisor or Firecracker.
+// The shim's steps replace the systemd units of microvm.nix's host module:
 //
 //	tap-up, macvtap-up               as root, if the runner has them
 //	the programs of virtiofsd-run    as root; the start waits for its sockets

@@ -9,7 +9,7 @@
 //
 // Every VM has a queue and a goroutine, so its actions run in order, and a hung VM blocks no other.
 // Events, such as a booted guest or an exited shim, go into the same queue. Only that goroutine
-// accesses the VM's state, which therefore needs no lock.
+// accesses the VM's state, which therefore needs no lock. A Probe and an Abandon bypass the queue.
 //
 // VMs run independently of the daemon. Closing or killing a [Host] affects no VM. The next Host
 // recovers everything from two directories, and reports it in its first observation:
@@ -20,8 +20,10 @@
 //	RUN/boot, RUN/kvm.json       the host's boot id; whether KVM is usable
 //	RUN/leases/*.lease           the lease pages, see package lease
 //	RUN/b/                       the control sockets of block servers, see package blockserver
+//	RUN/router/                  the router's sockets, log and table, see package router
 //	RUN/v/<uid, hashed>/         a VM's run directory, see package vmdir, with:
 //	    qmp con agent            QEMU's sockets
+//	    h/                       the sockets of a hypervisor with its own user: see package isolate
 //	    disk0, disk1, ...        the sockets or files of its block servers
 //	    guest.json               the last report about the guest: see suspension.go
 //	    pod.pb                   the containers of a pod: see pod.go
@@ -39,9 +41,14 @@
 //	STATE/vms/<uid>/initrd          the initrd with a container's configuration
 //	STATE/vms/<uid>/console.log     console output of all attempts; console.log.times has its times
 //	STATE/vms/<uid>/container-<name>.log  the same for one container of a pod
+//	STATE/vms/<uid>/build.log       output of the VM's build
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
 //	STATE/garbage/                  removed files that are not deleted yet
 //	STATE/originals/                the paths that this host has imported into disks: see import_outdated.go
+//	STATE/paths/<uid>.json          the paths that a Nix runner has used: see nix_paths.go
+//	STATE/share-grants/             the paths that local users have shared: see isolate.Grants
+//	STATE/templates/                the default directory of package templates
+//	STATE/wireguard.key             the host's key for the tunnel
 //	STATE/...                       volumes, snapshots, orphaned disks and the trash: see package storage
 //
 // Resource limits are stored in cgroups: see package cgroup.

@@ -20,7 +20,7 @@
 //   - Once an instance is down or killed, only a higher (generation, index, attempt) can be alive.
 //   - A down or absent instance is not ready, paused or migrating.
 //   - Only a down instance has an exit. The exit never changes, but a daemon restart may lose it.
-//   - The spec generation of an alive instance never changes.
+//   - The spec generation of an alive instance changes only to that of a Switch, and never falls.
 //   - An incoming guest passes through Opening, Listening and Loaded, and runs only after TakeOver.
 //   - A handed-over instance stays handed over, and is not ready.
 //   - A removed VM is absent until the next build, start or offline move.

@@ -1,7 +1,8 @@
 // Package container runs the containers of a guest: the only one of a VM, or those of a pod.
 //
-// The guest boots from an initramfs, to which its host has appended an archive with a [Config]. The agent stays in that
-// initramfs. [Prepare] does what is the same for all VMs, and [NewGuest] mounts each disk once, and fills the volumes:
+// The guest boots from an initramfs, to which its host has appended an archive with a [Config]. A guest from a
+// template gets that later, in an [Identity]. The agent stays in the initramfs.
+// [Prepare] does what is the same for all VMs, and [NewGuest] mounts each disk once, and fills the volumes:
 //
 //	/blixard/disks/DISK    an image or an upload (EROFS), or a volume (ext4)
 //	/blixard/shares/TAG    a directory of the host

@@ -8,7 +8,8 @@
 //	validation   rejects a spec that its hypervisor can't run, and names those that can
 //	placement    looks for a host whose hypervisor has the capabilities
 //	a host       reports the capabilities of its own hypervisors, which may be fewer
-//	the CLI      shows the table, as does docs/spec/hypervisors.md
+//	the API      lists the hypervisors of a node, and what their versions lack
+//	the docs     show the table: see docs/spec/hypervisors.md
 //
 // A capability may be missing in the hypervisor ([No]) or in Blixard's driver ([NotYet]). Both are
 // rejected, with different messages.

@@ -23,15 +23,15 @@
 // If one term of a guard protects a promise alone, mark the case in which that term decides. Don't mark the validation
 // of input, a name that is not found, the usual path, or a branch that no real history reaches.
 //
-// A mark shows that the code has met a situation, and not that the result was stored. Each server that applies an entry
-// reaches its marks, and so does a rehearsal on a fork of the state.
+// A mark shows that the code has met a situation, and not that the result was stored. The leader also reaches the
+// marks of a decision that it discards, and so does a rehearsal on a fork of the state.
 //
 // # Names
 //
 // A name is a string literal, so that the list of all marks can be read from the source. Each name occurs once in the
 // module, and has the form "subject: situation in plain words". The subjects are raft, votes, leases, requests, access,
 // secrets, vms, placement, drains, shutdowns, migrations, snapshots, volumes, copies, networks, services, domains,
-// deploys, pods, backups, restores, memory, nix and images.
+// deploys, pods, backups, restores, memory, nix, images, imports, kernels and decisions.
 package mark
 
 // currentObserver is nil in production.

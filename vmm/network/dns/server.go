@@ -1,9 +1,10 @@
 // Package dns is the name server of the guests on routed networks.
 //
-//	db                          a VM or an alias, in the first network of the guest that has the name
-//	db.shop.blixard.internal    the same in one network
-//	5.0.210.10.in-addr.arpa     the name of an address; ip6.arpa also works
-//	all other names             forwarded to the host's name servers
+//	db                             a VM or an alias, in the first network of the guest that has the name
+//	db.shop.blixard.internal       the same in one network
+//	5.0.210.10.in-addr.arpa        the name of an address; ip6.arpa also works
+//	SUBJECT.KIND.blixard.internal  only for the ingress, which asks where a request goes: see ingress.go
+//	all other names                forwarded to the host's name servers
 //
 // The source address of a query identifies the guest, so the caller must drop packets with forged addresses.
 // A guest sees only the names of its own networks. A guest whose networks are all internal resolves no other names.

@@ -5,15 +5,19 @@
 //
 //	guest ── hypervisor ── tap ── bridge ── the host, and what the operator plugs in
 //
+// The tap of a routed network has no bridge, and the router sets it up. rate.go limits the bandwidth of a tap.
+//
 // The name of a tap identifies its owner: blx, four characters for the daemon, seven for the VM and the tens
 // of the interface's index, and its last digit. So links that a crash leaves behind are found without any records.
-// Links with other names are never changed.
+// Links of the operator are never changed, except that floating.go adds the floating addresses to them.
 //
 // An existing bridge of the operator is used unchanged. A bridge that this package creates is
 // marked by its alias, and is removed with its last tap. A new bridge has a temporary name until it
 // is marked, so that a crash can't leave an unmarked bridge with the final name.
 //
 // Daemons on one machine share its bridges, and use a lock for changes.
+//
+// The package also lists the addresses and routes of the machine (addresses.go, node_address.go).
 package links
 
 import (

@@ -2,6 +2,9 @@
 // bin/microvm-run. It is built from a derivation, or from the files that nixflake renders for a NixOS spec. Each runner
 // is built once, and is a GC root while a VM holds it. The package does not run VMs.
 //
+// [Builder.Evaluate] evaluates a remote flake for a client. With Config.LimitInputs, each evaluation is kept from the files
+// and the internal addresses of the host (inputs.go).
+//
 // # The model
 //
 //	Request ─► held here? ─── yes ──► hold, without running Nix
@@ -28,7 +31,9 @@
 // # Files
 //
 //	DIR/lock                      held by the builder and its running supervisors
-//	DIR/work                      a directory per running build; emptied by Open
+//	DIR/work                      a directory per running build or evaluation; emptied by Open
+//	DIR/evaluations               the cache of package eval
+//	DIR/home                      the HOME of Nix, if the daemon has none
 //	DIR/roots/N/root              link to the store path, registered as a GC root
 //	DIR/roots/N/closure           the paths that it depends on
 //	DIR/roots/N/root.json         metadata, cache keys, holders, and the end of KeepForADay

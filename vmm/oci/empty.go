@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// EmptyArchive returns an archive for [Open] with one image that has no name and no files. Each call returns the same bytes.
+// EmptyArchive returns an archive for [Import] with one image that has no name and no files. Each call returns the same bytes.
 func EmptyArchive() []byte { return ProgramArchive(nil) }
 
 // ProgramArchive is EmptyArchive for an image with some executable files, by their absolute paths.

@@ -14,7 +14,7 @@
 // TiB, the file is truncated instead. Readers then continue at its beginning. Readers end when the
 // file is deleted.
 //
-// A second file has the times of the output: see times.go.
+// A second file has the times of the output: see times.go. Each container of a pod also has a log of its own: see pod.go.
 package console
 
 import (

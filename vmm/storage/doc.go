@@ -5,6 +5,7 @@
 //	STATE/orphaned/<id>/          data that no VM uses      [Orphans]
 //	STATE/deleted/<id>/           the trash: see trash.go   [Orphans]
 //	STATE/saved/<uid>.tar         regions that a copy lost  [Orphans]
+//	STATE/reverts/<vm>/           an unsettled revert       [Volumes]
 //
 // Everything is written under a temporary name, synced, and then renamed. After a crash, a volume or a
 // snapshot is complete or absent, and the Recover methods remove the temporary files.

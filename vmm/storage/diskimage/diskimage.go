@@ -1,6 +1,7 @@
 // Package diskimage recognises the format of a disk image by its first bytes.
 //
-// An image is examined once, when it is uploaded. A VM's own disk is always raw and is never
+// An image is examined when it is uploaded, and again when a host fills a disk from it.
+// A VM's own disk is always raw and is never
 // examined, because a guest could forge the header of another format there.
 package diskimage
 

@@ -1,5 +1,5 @@
 // Command blixard-shim starts one VM process and reports its exit. When the host's lease expires,
-// the kernel kills the shim and the VM.
+// the kernel kills the shim and the VM, unless the shim has frozen the VM in time: see package vmm/shim.
 //
 //	blixard-shim -dir VMDIR
 //

@@ -1,7 +1,7 @@
 // Package cli is the command line of Blixard: the root of the grammar, help and completion.
 //
-// A command is a struct whose fields are its flags, as kong reads them. The command groups vm, storage,
-// cluster and deploy declare the commands, and are ordinary clients of the public API. A command's Run
+// A command is a struct whose fields are its flags, as kong reads them. Packages below this one, such as vm,
+// storage, cluster and deploy, declare the commands, and are ordinary clients of the public API. A command's Run
 // method takes any of these arguments:
 //
 //	*cmdclient.Client  the connection to the cluster, which is opened before Run

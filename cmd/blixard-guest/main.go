@@ -7,7 +7,10 @@
 //   - Under the name blixard-agent, it is a service of another system, such as NixOS.
 //
 // As process 1 without an image, it prints "blixard-guest: up" and powers off. A host boots it in this
-// way to test a kernel. It is also the program of the VMs of 'blixard volume import', 'export' and 'check'.
+// way to test a kernel. In a template, it waits for its configuration instead (template.go).
+//
+// The program also runs as the kernel's modprobe, as blixard-init in a container with the option Init (init.go), and in
+// the VMs of 'blixard volume import', 'export' and 'check' (volume.go).
 package main
 
 import (

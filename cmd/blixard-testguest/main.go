@@ -25,6 +25,7 @@
 //	blixard-guest: share TAG is read-only
 //	blixard-guest: share TAG has a note now
 //	blixard-guest: disk SERIAL has counted to N
+//	blixard-guest: host key has the hash SHA256
 //	blixard-guest: restored name=NAME uid=UID attempt=N clock=+SECONDSs
 //	blixard-guest: error: WHAT
 //

@@ -4,4 +4,7 @@
 //
 // An alert is derived from the state, and not from an event, so none is lost while the leader changes or the receiver is
 // down. The leader sends an alert before it records the delivery, so the receiver gets each one at least once.
+//
+// Some alerts also use measurements, such as those of rpc/condition and rpc/ingress. A server without a quorum can record
+// nothing, so it sends that alert itself (OfServer).
 package alert

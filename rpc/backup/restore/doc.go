@@ -7,12 +7,12 @@
 //	rehearse.go   tries the plan on a fork of the state, which also chooses the hosts
 //	run.go        populates staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
 //	system.go     writes the Nix systems into the store of a host
-//	disk.go       takes the last two steps for one orphaned or deleted disk, in place of a backup
+//	disk.go       rehearses and runs a plan for one orphaned or deleted disk, in place of a backup
 //	files.go      returns and restores the files from which a project was deployed
 //
-// Only run.go changes the cluster, so most refusals come before any data are read. The staged volumes belong to
-// the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were, except for
-// a displaced VM that had to be deleted just before the end.
+// Only the steps that run.go takes change the cluster, so most refusals come before any data are read. The staged volumes
+// belong to the caller's session. A restore that ends early therefore leaves the VMs and the volumes as they were, except
+// for a displaced VM that had to be deleted just before the end.
 //
 // A restore has one of three modes:
 //

@@ -1,7 +1,8 @@
 // Package hostkey creates the SSH host keys of VMs, and encrypts them for the replicated state.
 //
 // The log and its backups contain only encrypted values. The secrets that decrypt them are in a Keyring, which
-// is a file on each server. The same keyring encrypts the secrets of users (seal.go).
+// is a file on each server. The same keyring encrypts the secrets of users, the credentials of the backups and
+// the URL of the webhook (seal.go).
 package hostkey
 
 import (

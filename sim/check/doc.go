@@ -28,5 +28,5 @@
 //
 // # Adding a checker
 //
-// Write its file, and add it to [New] and to [Names].
+// Write its file, and add it to checkersInOrder and to [Names].
 package check

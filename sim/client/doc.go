@@ -14,13 +14,20 @@
 //
 // A [Workload] selects among these:
 //
-//	workload.go     share a few VMs and volumes, and draw their specs (specs.go)
-//	explorer.go     use each operation and field of the log's schema
-//	containers.go   pull and run container images
-//	tenants.go      compete for ports, domains, secrets and volumes
-//	meddler.go      change what is in transition
-//	sessions.go     use sessions, and abandon some
-//	access.go       manage users, and try what they may not
+//	workload.go          share a few VMs and volumes, and draw their specs (specs.go)
+//	explorer.go          use each operation and field of the log's schema
+//	containers.go        pull and run container images
+//	pods.go              run pods, and start and stop their containers
+//	copies.go            run VMs whose disks and volumes have copies
+//	tenants.go           compete for ports, domains, secrets and volumes
+//	importer.go          turn the shares of flakes into disks
+//	switcher.go          update flakes without a reboot
+//	meddler.go           change what is in transition
+//	sessions.go          use sessions, and abandon some
+//	backup_restores.go   restore the VMs and volumes of other clients
+//	access.go            manage users, and try what they may not
+//	package deployer     deploy a project
+//	package backups      enable and take scheduled backups
 //
 // Each machine also has an [Operator], who adds, removes or replaces it when a fault asks for that.
 package client

@@ -3,7 +3,7 @@
 //
 // # The model
 //
-//	sim/mutants/mutant           On("Name") reports whether a bug is planted: always false without
+//	sim/mutants/mutant   On("Name") reports whether a bug is planted: always false without
 //	                     the build tag "mutants"
 //	sim/mutants/patches  the bugs in production code, each a condition with mutant.On; only
 //	                     scripts/mutants compiles them

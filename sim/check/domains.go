@@ -87,7 +87,7 @@ func (ck *domainsChecker) checkTable(machine *world.Machine) {
 	}
 
 	for _, name := range ck.names {
-		if why := ck.siteMismatch(ck.domainFor(name), machine.Table.SiteOf(name)); why != "" {
+		if why := ck.wrongSite(ck.domainFor(name), machine.Table.SiteOf(name)); why != "" {
 			ck.FailRun(OnlyHealthyReplicas, "index %d: on %s, %s %s", ck.Newest.Index, machine.Name, name, why)
 		}
 	}
@@ -123,8 +123,8 @@ func routeFor(routes []string, request string) string {
 	return request
 }
 
-// siteMismatch returns what is wrong with the site of a domain, or "".
-func (ck *domainsChecker) siteMismatch(name string, site netplan.Site) string {
+// wrongSite returns what is wrong with the site of a domain, or "".
+func (ck *domainsChecker) wrongSite(name string, site netplan.Site) string {
 	var owners, reportedHealthy []netip.AddrPort
 	hasHealthy := false
 	for _, container := range allContainers(&ck.Newest) {

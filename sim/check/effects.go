@@ -110,7 +110,7 @@ func checkEffect(w *env, latest *newest.State, cmd *logv1.Command, resp *logv1.R
 		w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", latest.Index, artifact.Digest)
 	}
 
-	if why := tagsMismatch(cmd, resp); why != "" {
+	if why := wrongTags(cmd, resp); why != "" {
 		w.FailRun(hasEffect, "index %d: after %s, %s", latest.Index, name, why)
 	}
 }
@@ -265,9 +265,9 @@ func allowsHostPorts(network *logv1.ClusterNetwork, ranges []*logv1.PortRange) b
 	return true
 }
 
-// tagsMismatch describes wrong labels, annotations or a wrong change revision in a result, or
+// wrongTags describes wrong labels, annotations or a wrong change revision in a result, or
 // returns "".
-func tagsMismatch(cmd *logv1.Command, resp *logv1.Response) string {
+func wrongTags(cmd *logv1.Command, resp *logv1.Response) string {
 	result, ok := oneofValue(resp, "result").(cluster.Resource)
 	if !ok {
 		return ""

@@ -268,7 +268,7 @@ func wrongAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.Response
 	}
 
 	if resp.Error == nil {
-		if !hasRequestedValues(cmd, resp) || tagsMismatch(cmd, resp) != "" {
+		if !hasRequestedValues(cmd, resp) || wrongTags(cmd, resp) != "" {
 			return fmt.Sprint("has no effect: ", resp)
 		}
 	}

@@ -25,7 +25,7 @@ const overview = `Usage: blixard COMMAND [flags]       Runs containers and NixOS
 As in Docker:
   run  ps  logs  exec  cp  stop  start  restart  rm  inspect  stats  events
   images  pull  load  rmi    volume|network|secret ls|create|rm    system df
-  compose up|down|ls|ps|logs|exec|restart    container|image|volume prune
+  compose up|down|ls|ps|logs|exec|restart|pull|cp  container|image|volume prune
 
 Applications:
   status    Show whether all is well: nodes, projects, backups. See also alert.

@@ -28,7 +28,7 @@ type nodeDrainCmd struct {
 
 // Help returns the details for --help.
 func (*nodeDrainCmd) Help() string {
-	return "The copies of disks move too. When the command has succeeded, you can shut the machine down as usual.\n\n" +
+	return "The node gets no new VMs, and the copies of disks move too. When the command has succeeded, you can shut the machine down as usual.\n\n" +
 		"The drain continues if this command ends. 'blixard node uncordon' ends it."
 }
 

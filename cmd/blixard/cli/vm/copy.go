@@ -21,7 +21,7 @@ import (
 
 // CopyCmd is 'blixard cp'.
 type CopyCmd struct {
-	From string `arg:"" help:"Source: PATH, VM:PATH, or - for a tar archive. DIR/. is the content of a directory." predictor:"file"`
+	From string `arg:"" help:"Source: PATH, VM:PATH, or - for a tar archive. VM may be the name of a service. DIR/. is the content of a directory." predictor:"file"`
 	To   string `arg:"" help:"Destination: PATH, VM:PATH, or - for a tar archive." predictor:"file"`
 
 	Archive    bool `short:"a" help:"Keep the owners of the files."`

@@ -1,7 +1,6 @@
 package vmm
 
 import (
-	"slices"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -20,7 +19,16 @@ func (r *rig) wantAcknowledged(want bool) {
 	}
 }
 
-func TestAbandonedVMIsReleasedAfterTheKillTime(t *testing.T) {
+// abandonedRig returns a VM whose Abandon has just succeeded. Its processes hang, so they are still reported.
+func abandonedRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.abandonVM()
+	r.wantActions(Abandon)
+	r.finishAction(Abandon, "")
+	return r
+}
+
+func TestRemovalIsAcknowledgedOneKillTimeAfterAbandonSucceeds(t *testing.T) {
 	r := runningRig(t)
 	r.abandonVM()
 	r.wantActions(Abandon)
@@ -32,14 +40,23 @@ func TestAbandonedVMIsReleasedAfterTheKillTime(t *testing.T) {
 	r.wantAcknowledged(false)
 	r.wantNoActionsFor(1)
 	r.wantAcknowledged(true)
+}
 
-	// The files go when the disk has let the processes end.
+func TestFilesOfAbandonedVMAreRemovedOnlyAfterItsProcessesEnd(t *testing.T) {
+	r := abandonedRig(t)
 	r.wantNoMoreActions()
+
 	r.endGuest(nil)
 	r.wantActions(Remove)
-	if failure := r.Observation().LastFailure; failure != nil {
-		t.Errorf("the kill counts as the failure %v", failure)
-	}
+}
+
+func TestExitOfAbandonedVMIsNotAFailure(t *testing.T) {
+	r := abandonedRig(t)
+	r.wantNoActionsFor(killTime)
+
+	r.endGuest(nil)
+	r.wantActions(Remove)
+	wantValue(t, "the last failure", r.Observation().LastFailure, nil)
 }
 
 func TestFailedAbandonReleasesNothing(t *testing.T) {
@@ -75,21 +92,31 @@ func TestAbandonCoversOnlyItsIncarnation(t *testing.T) {
 	r.wantAcknowledged(false)
 }
 
-func TestAbandonedVMKeepsItsFullVolumes(t *testing.T) {
+// fullDiskRig returns a VM that is paused for a full disk, with the volumes "plain" and "replicated".
+func fullDiskRig(t *testing.T) *rig {
 	r := runningRig(t)
 	r.Want.Volumes = []*logv1.VolumeConfig{
 		{Volume: &logv1.DesiredVolume{Uid: "plain"}},
-		{Volume: &logv1.DesiredVolume{Uid: "copied", Replication: &logv1.DesiredReplication{Writer: true}}},
+		{Volume: &logv1.DesiredVolume{Uid: "replicated", Replication: &logv1.DesiredReplication{Writer: true}}},
 	}
+
 	r.report.Paused = true
 	r.report.DiskFull = true
 	r.wantActions()
+	return r
+}
 
+func TestOnlyReplicatedVolumesAreListedAsFull(t *testing.T) {
+	r := fullDiskRig(t)
+	wantValue(t, "the full volumes", r.FullVolumes(), []string{"replicated"})
+}
+
+// Otherwise the cluster could place the VM on the same disk again.
+func TestAbandonedVMKeepsItsListOfFullVolumes(t *testing.T) {
+	r := fullDiskRig(t)
 	r.abandonVM()
 	r.wantActions(Abandon)
 	r.endGuest(nil)
 	r.wantActions()
-	if got := r.FullVolumes(); !slices.Equal(got, []string{"copied"}) {
-		t.Errorf("the full volumes are %q", got)
-	}
+	wantValue(t, "the full volumes", r.FullVolumes(), []string{"replicated"})
 }

@@ -11,81 +11,164 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// After any sequence of events, once Plan returns nil, a Plan before Due returns nil and leaves the
-// status unchanged.
-func TestPlanBeforeDueChangesNothing(t *testing.T) {
+// maxActionsAtOnce is more than any event may cause.
+const maxActionsAtOnce = 10
+
+// randomRig is a Unit that gets random events.
+type randomRig struct {
+	*Unit
+	t             *rapid.T
+	now           int64
+	plannedAt     int64 // when planAll was last called
+	leaseDeadline int64
+	lastID        uint64
+	issued        []Action // by the last planAll
+	unanswered    []Action // the oldest first
+}
+
+// checkAfterRandomEvents calls check after each event of random sequences. Before each call, the unit has planned
+// until it had no action left, and a random part of the time until Due has passed.
+func checkAfterRandomEvents(t *testing.T, check func(*rapid.T, *randomRig)) {
 	rapid.Check(t, func(t *rapid.T) {
-		const (
-			short = logv1.LeaseClass_LEASE_CLASS_SHORT
-			none  = logv1.LeaseClass_LEASE_CLASS_NONE
-		)
-		u := NewUnit("u1")
-		now := 1000 * int64(second)
-		ids := uint64(0)
-		deadline := int64(0)
-		context := Context{
-			Host:     shim.Host{ID: "1", Boot: "b", Epoch: 1},
-			Deadline: func(uint32) int64 { return deadline },
-			NextID:   func() uint64 { ids++; return ids },
-		}
-		var open []Action
+		r := &randomRig{Unit: NewUnit("u1"), t: t, now: 1000 * second}
 		for range rapid.IntRange(5, 60).Draw(t, "events") {
-			switch rapid.SampledFrom([]string{"want", "see", "see", "done", "done", "lease", "wait", "wait", "wait"}).Draw(t, "event") {
-			case "want":
-				if rapid.IntRange(0, 5).Draw(t, "nothing") == 0 {
-					u.Want = nil
-					break
-				}
-				u.Want = &logv1.Assignment{
-					Uid: "u1", Incarnation: &logv1.Incarnation{Generation: 1, Index: rapid.Uint64Range(7, 8).Draw(t, "incarnation")},
-					Run: rapid.IntRange(0, 3).Draw(t, "run") > 0, RunGeneration: rapid.Uint32Range(1, 3).Draw(t, "generation"),
-					Remove: rapid.IntRange(0, 5).Draw(t, "remove") == 0,
-					Lease:  rapid.SampledFrom([]logv1.LeaseClass{short, short, none}).Draw(t, "class"), LeaseMs: 15000,
-					SpecGeneration: rapid.Uint32Range(1, 2).Draw(t, "spec"), RestartWhenBuilt: rapid.Bool().Draw(t, "renew"),
-					Spec: &blixardv1.VMSpec{
-						StopGrace: blixardv1.Milliseconds(5000), RestartPolicy: blixardv1.RestartPolicy(rapid.IntRange(1, 3).Draw(t, "policy")),
-					},
-				}
-			case "see":
-				r := Report{Instance: u.Instance(), Liveness: Liveness(rapid.IntRange(0, 2).Draw(t, "liveness"))}
-				r.RunGeneration = u.runGeneration
-				if r.Liveness == Alive {
-					r.Ready = rapid.Bool().Draw(t, "ready")
-					r.Lease = short
-					r.LeaseMs = 15000
-					r.Epoch = 1
-				}
-				u.Observe(now, r)
-			case "done":
-				if len(open) > 0 {
-					u.Finish(now, Done{Action: open[0].ID, UID: "u1", Err: rapid.SampledFrom([]string{"", "", "no"}).Draw(t, "err")})
-					open = open[1:]
-				}
-			case "lease":
-				deadline = now + rapid.Int64Range(0, 20).Draw(t, "left")*second
-			case "wait":
-				now += rapid.Int64Range(0, 200).Draw(t, "seconds") * second / 4
-			}
-			settled := false
-			for range 10 {
-				a := u.Plan(now, context)
-				if settled = a == nil; settled {
-					break
-				}
-				open = append(open, *a)
-			}
-			if !settled {
-				t.Fatalf("it never has enough: %v", open)
-			}
-			until := min(u.Due(), now+300*second)
-			if until <= now {
-				t.Fatalf("it is due %d ns ago", now-u.Due())
-			}
-			output := u.Observation()
-			now = rapid.Int64Range(now, until-1).Draw(t, "then")
-			if a := u.Plan(now, context); a != nil || !proto.Equal(u.Observation(), output) {
-				t.Fatalf("%d ns before it was due: %v, says %v, said %v", until-now, a, u.Observation(), output)
-			}
+			r.applyEvent()
+			r.planAll()
+			r.waitUntilBeforeDue()
+			check(t, r)
 		}
 	})
+}
+
+func TestPlanRunsOutOfActions(t *testing.T) {
+	checkAfterRandomEvents(t, func(t *rapid.T, r *randomRig) {
+		if len(r.issued) >= maxActionsAtOnce {
+			t.Fatalf("one event has caused the actions %v, want fewer than %d", r.issued, maxActionsAtOnce)
+		}
+	})
+}
+
+func TestUnitWithoutActionIsDueInTheFuture(t *testing.T) {
+	checkAfterRandomEvents(t, func(t *rapid.T, r *randomRig) {
+		if r.Due() <= r.plannedAt {
+			t.Fatalf("the unit is due at %d ns, want a time after its last Plan at %d ns", r.Due(), r.plannedAt)
+		}
+	})
+}
+
+func TestPlanBeforeDueChangesNothing(t *testing.T) {
+	checkAfterRandomEvents(t, func(t *rapid.T, r *randomRig) {
+		earlyBy := r.Due() - r.now
+		want := r.Observation()
+
+		if action := r.planOnce(); action != nil {
+			t.Fatalf("a Plan %d ns before Due has returned %v, want no action", earlyBy, action.Verb)
+		}
+		if got := r.Observation(); !proto.Equal(got, want) {
+			t.Fatalf("a Plan %d ns before Due has changed the observation\n got: %v\nwant: %v", earlyBy, got, want)
+		}
+	})
+}
+
+func (r *randomRig) planOnce() *Action {
+	return r.Plan(r.now, Context{
+		Host:     shim.Host{ID: "1", Boot: "b", Epoch: 1},
+		Deadline: func(uint32) int64 { return r.leaseDeadline },
+		NextID: func() uint64 {
+			r.lastID++
+			return r.lastID
+		},
+	})
+}
+
+// planAll plans until there is no action left, or until there were maxActionsAtOnce.
+func (r *randomRig) planAll() {
+	r.plannedAt = r.now
+	r.issued = nil
+	for range maxActionsAtOnce {
+		action := r.planOnce()
+		if action == nil {
+			return
+		}
+		r.issued = append(r.issued, *action)
+		r.unanswered = append(r.unanswered, *action)
+	}
+}
+
+func (r *randomRig) waitUntilBeforeDue() {
+	until := min(r.Due(), r.now+300*second)
+	if until > r.now {
+		r.now = rapid.Int64Range(r.now, until-1).Draw(r.t, "time before due")
+	}
+}
+
+func (r *randomRig) applyEvent() {
+	weightedEvents := []string{"assign", "report", "report", "answer", "answer", "renew", "wait", "wait", "wait"}
+
+	switch rapid.SampledFrom(weightedEvents).Draw(r.t, "event") {
+	case "assign":
+		r.Want = r.drawAssignment()
+	case "report":
+		r.Observe(r.now, r.drawReport())
+	case "answer":
+		r.answerOldestAction()
+	case "renew":
+		r.leaseDeadline = r.now + rapid.Int64Range(0, 20).Draw(r.t, "seconds of lease")*second
+	case "wait":
+		r.now += rapid.Int64Range(0, 200).Draw(r.t, "quarter seconds") * second / 4
+	}
+}
+
+// drawOneIn returns true in about one of n calls.
+func (r *randomRig) drawOneIn(n int, label string) bool {
+	return rapid.IntRange(0, n-1).Draw(r.t, label) == 0
+}
+
+// drawAssignment returns nil for a VM that is not assigned.
+func (r *randomRig) drawAssignment() *logv1.Assignment {
+	if r.drawOneIn(6, "unassigned") {
+		return nil
+	}
+
+	weightedClasses := []logv1.LeaseClass{shortLease.class, shortLease.class, noLease.class}
+	return &logv1.Assignment{
+		Uid:              r.UID,
+		Incarnation:      &logv1.Incarnation{Generation: 1, Index: rapid.Uint64Range(7, 8).Draw(r.t, "incarnation")},
+		Run:              !r.drawOneIn(4, "stopped"),
+		RunGeneration:    rapid.Uint32Range(1, 3).Draw(r.t, "run generation"),
+		Remove:           r.drawOneIn(6, "remove"),
+		Lease:            rapid.SampledFrom(weightedClasses).Draw(r.t, "lease class"),
+		LeaseMs:          shortLease.ms,
+		SpecGeneration:   rapid.Uint32Range(1, 2).Draw(r.t, "spec generation"),
+		RestartWhenBuilt: rapid.Bool().Draw(r.t, "restart when built"),
+		Spec: &blixardv1.VMSpec{
+			StopGrace:     blixardv1.Milliseconds(5000),
+			RestartPolicy: blixardv1.RestartPolicy(rapid.IntRange(1, 3).Draw(r.t, "restart policy")),
+		},
+	}
+}
+
+func (r *randomRig) drawReport() Report {
+	report := Report{
+		Instance:      r.Instance(),
+		Liveness:      Liveness(rapid.IntRange(0, 2).Draw(r.t, "liveness")),
+		RunGeneration: r.runGeneration,
+	}
+	if report.Liveness == Alive {
+		report.Ready = rapid.Bool().Draw(r.t, "ready")
+		report.Lease = shortLease.class
+		report.LeaseMs = shortLease.ms
+		report.Epoch = 1
+	}
+	return report
+}
+
+func (r *randomRig) answerOldestAction() {
+	if len(r.unanswered) == 0 {
+		return
+	}
+
+	err := rapid.SampledFrom([]string{"", "", "failed"}).Draw(r.t, "error")
+	r.Finish(r.now, Done{Action: r.unanswered[0].ID, UID: r.UID, Err: err})
+	r.unanswered = r.unanswered[1:]
 }

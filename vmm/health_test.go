@@ -1,28 +1,46 @@
 package vmm
 
 import (
-	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
-func TestProbeWithoutAddressUsesThatOfTheGuest(t *testing.T) {
-	interfaces := []*logv1.InterfaceConfig{{Bridge: "br0"}, {Address: "10.210.0.5/16"}, {Address: "10.211.0.5/22"}}
-	for host, want := range map[string]string{"": "10.210.0.5", "192.0.2.1": "192.0.2.1"} {
-		tcp := &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: host, Port: 80}}}
-		if got := resolveProbe(tcp, interfaces).GetTcp(); got.Host != want || got.Port != 80 {
-			t.Errorf("tcp %q: got %v", host, got)
+// probeKinds return a check of each kind that connects to a host.
+var probeKinds = map[string]func(host string) *blixardv1.Health{
+	"tcp": func(host string) *blixardv1.Health {
+		return &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: host, Port: 80}}}
+	},
+	"http": func(host string) *blixardv1.Health {
+		return &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: host, Port: 80, Path: "/x"}}}
+	},
+}
+
+// guestInterfaces begin with one on a bridge, whose address the cluster has not chosen.
+var guestInterfaces = []*logv1.InterfaceConfig{{Bridge: "br0"}, {Address: "10.210.0.5/16"}, {Address: "10.211.0.5/22"}}
+
+func TestProbeWithoutHostUsesFirstAddressOfGuest(t *testing.T) {
+	runCases(t, probeKinds, func(t *testing.T, checkOf func(string) *blixardv1.Health) {
+		wantValue(t, "the resolved check", resolveProbe(checkOf(""), guestInterfaces), checkOf("10.210.0.5"))
+	})
+}
+
+func TestProbeWithHostKeepsIt(t *testing.T) {
+	runCases(t, probeKinds, func(t *testing.T, checkOf func(string) *blixardv1.Health) {
+		wantValue(t, "the resolved check", resolveProbe(checkOf("192.0.2.1"), guestInterfaces), checkOf("192.0.2.1"))
+	})
+}
+
+func TestResolvingProbeLeavesSpecUnchanged(t *testing.T) {
+	runCases(t, probeKinds, func(t *testing.T, checkOf func(string) *blixardv1.Health) {
+		for _, host := range []string{"", "192.0.2.1"} {
+			check := checkOf(host)
+			resolveProbe(check, guestInterfaces)
+			wantValue(t, "the check of the spec", check, checkOf(host))
 		}
-		http := &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: host, Port: 80, Path: "/x"}}}
-		if got := resolveProbe(http, interfaces).GetHttp(); got.Host != want || got.Port != 80 || got.Path != "/x" {
-			t.Errorf("http %q: got %v", host, got)
-		}
-		if tcp.GetTcp().Host != host || http.GetHttp().Host != host {
-			t.Error("the spec was changed")
-		}
-	}
+	})
 }
 
 const (
@@ -54,39 +72,139 @@ func probedRig(t *testing.T) *rig {
 func (r *rig) wantHealth(state logv1.HealthState, message string) {
 	r.t.Helper()
 	o := r.Observation()
-	wantEqual(r.t, []any{o.Health, o.HealthMessage}, []any{state, message})
+	if o.Health != state || o.HealthMessage != message {
+		r.t.Fatalf("the health is %v %q, want %v %q", o.Health, o.HealthMessage, state, message)
+	}
 }
 
-// Two successes (+) make the VM healthy (H), and three failures (letters) unhealthy. The state of an
-// unhealthy VM is shown as its message. The start period covers the first two probes.
-func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
-	for results, states := range map[string]string{
-		"abcdef":       "....ee",
-		"+abc":         "...c",
-		"a++":          "..H",
-		"+a+b++":       ".....H",
-		"++ab+cde+f++": ".HHHHHHeeeeH",
-		"+?+a?b?c":     "..HHHHHc",
-	} {
-		r := probedRig(t)
-		h := r.Want.Spec.Health
-		h.StartPeriod = blixardv1.Milliseconds(2 * h.IntervalMs())
-		h.HealthyThreshold = 2
-		h.UnhealthyThreshold = 3
-		r.Want.Spec.RestartPolicy = restartNever
-		for i, result := range results {
-			r.finishWith(Probe, Done{Err: strings.Trim(string(result), "+"), Unknown: result == '?'})
-			switch state := states[i : i+1]; state {
-			case ".":
-				r.wantHealth(undecided, "")
-			case "H":
-				r.wantHealth(healthy, "")
-			default:
-				r.wantHealth(unhealthy, state)
-			}
-			r.wantActionsAfter(probeInterval, Probe)
+// probeStep is the result of a probe, and the health that must follow.
+type probeStep struct {
+	result      Done
+	wantState   logv1.HealthState
+	wantMessage string
+}
+
+var (
+	passed       = Done{}
+	refused      = Done{Err: "refused"}
+	timedOut     = Done{Err: "timeout"}
+	inconclusive = Done{Err: "no agent", Unknown: true}
+)
+
+// thresholdRig returns a VM that is healthy after two passed probes, and unhealthy after three failed ones.
+// The VM is not restarted for its health.
+func thresholdRig(t *testing.T) *rig {
+	r := probedRig(t)
+	r.Want.Spec.Health.HealthyThreshold = 2
+	r.Want.Spec.Health.UnhealthyThreshold = 3
+	r.Want.Spec.RestartPolicy = restartNever
+	return r
+}
+
+func (r *rig) wantHealthAfterEach(steps []probeStep) {
+	r.t.Helper()
+	for i, step := range steps {
+		r.finishWith(Probe, step.result)
+
+		got := r.Observation()
+		if got.Health != step.wantState || got.HealthMessage != step.wantMessage {
+			r.t.Fatalf("the health after probe %d is %v %q, want %v %q", i+1, got.Health, got.HealthMessage, step.wantState, step.wantMessage)
 		}
+		r.wantActionsAfter(probeInterval, Probe)
 	}
+}
+
+func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
+	runCases(t, map[string][]probeStep{
+		"the second pass makes the VM healthy": {
+			{passed, undecided, ""},
+			{passed, healthy, ""},
+		},
+		"the third failure makes the VM unhealthy, and its message stays": {
+			{timedOut, undecided, ""},
+			{timedOut, undecided, ""},
+			{refused, unhealthy, "refused"},
+			{timedOut, unhealthy, "refused"},
+		},
+		"a failure resets the count of passes": {
+			{passed, undecided, ""},
+			{refused, undecided, ""},
+			{passed, undecided, ""},
+			{refused, undecided, ""},
+			{passed, undecided, ""},
+			{passed, healthy, ""},
+		},
+		"a pass resets the count of failures": {
+			{passed, undecided, ""},
+			{passed, healthy, ""},
+			{timedOut, healthy, ""},
+			{timedOut, healthy, ""},
+			{passed, healthy, ""},
+			{timedOut, healthy, ""},
+			{timedOut, healthy, ""},
+			{refused, unhealthy, "refused"},
+		},
+		"an unhealthy VM recovers only after two passes in a row": {
+			{timedOut, undecided, ""},
+			{timedOut, undecided, ""},
+			{refused, unhealthy, "refused"},
+			{passed, unhealthy, "refused"},
+			{timedOut, unhealthy, "refused"},
+			{passed, unhealthy, "refused"},
+			{passed, healthy, ""},
+		},
+	}, func(t *testing.T, steps []probeStep) {
+		thresholdRig(t).wantHealthAfterEach(steps)
+	})
+}
+
+func TestInconclusiveProbeNeitherCountsNorResetsCount(t *testing.T) {
+	runCases(t, map[string][]probeStep{
+		"between passes": {
+			{passed, undecided, ""},
+			{inconclusive, undecided, ""},
+			{passed, healthy, ""},
+		},
+		"between failures": {
+			{passed, undecided, ""},
+			{passed, healthy, ""},
+			{timedOut, healthy, ""},
+			{inconclusive, healthy, ""},
+			{timedOut, healthy, ""},
+			{inconclusive, healthy, ""},
+			{refused, unhealthy, "refused"},
+		},
+	}, func(t *testing.T, steps []probeStep) {
+		thresholdRig(t).wantHealthAfterEach(steps)
+	})
+}
+
+// The start period covers the first two probes.
+func TestStartPeriodIgnoresFailuresUntilFirstPass(t *testing.T) {
+	runCases(t, map[string][]probeStep{
+		"failures count only after the period": {
+			{timedOut, undecided, ""},
+			{timedOut, undecided, ""},
+			{timedOut, undecided, ""},
+			{timedOut, undecided, ""},
+			{refused, unhealthy, "refused"},
+		},
+		"a pass ends the period early": {
+			{passed, undecided, ""},
+			{timedOut, undecided, ""},
+			{timedOut, undecided, ""},
+			{refused, unhealthy, "refused"},
+		},
+		"a pass counts during the period": {
+			{refused, undecided, ""},
+			{passed, undecided, ""},
+			{passed, healthy, ""},
+		},
+	}, func(t *testing.T, steps []probeStep) {
+		r := thresholdRig(t)
+		r.Want.Spec.Health.StartPeriod = blixardv1.Milliseconds(2 * probeInterval / milli)
+		r.wantHealthAfterEach(steps)
+	})
 }
 
 func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
@@ -115,27 +233,69 @@ func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
 	r.wantHealth(undecided, "")
 }
 
+// unhealthyRig returns a VM with the policy "on failure", which was asked to power off after two failed probes.
+func unhealthyRig(t *testing.T) *rig {
+	r := probedRig(t)
+	r.Want.Spec.RestartPolicy = restartOnFailure
+	r.Want.Spec.Health.UnhealthyThreshold = 2
+
+	r.finishWith(Probe, timedOut)
+	r.wantActionsAfter(probeInterval, Probe)
+	r.finishWith(Probe, refused)
+	r.wantActions(Stop)
+	return r
+}
+
+func TestVMIsStoppedAtItsThresholdOfFailedProbes(t *testing.T) {
+	r := unhealthyRig(t)
+	r.wantStatus(stopping, "Unhealthy", "asked to power off")
+}
+
+// TestDisturbedProbeIsIgnored has the result that comes a nanosecond later.
+func TestFailedProbeCountsUntilEndOfItsSlack(t *testing.T) {
+	r := probedRig(t)
+	r.now += probeTimeout + probeSlack
+	r.finishWith(Probe, refused)
+	r.wantHealth(unhealthy, "refused")
+}
+
 func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
-	for exit, code := range map[*Exit]int32{powerOff: 1, {Code: 3, Reason: "Exited"}: 3, {Code: 143, Reason: "Crashed"}: 143} {
-		r := probedRig(t)
-		r.Want.Spec.RestartPolicy = restartOnFailure
-		r.Want.Spec.Health.UnhealthyThreshold = 2
-		r.finishAction(Probe, "timeout")
-		r.wantActionsAfter(probeInterval, Probe)
-		r.now += probeTimeout + probeSlack
-		r.finishAction(Probe, "refused")
-		r.wantActions(Stop)
-		r.wantStatus(stopping, "Unhealthy", "asked to power off")
-		r.endGuest(exit)
-		r.wantActions()
-		r.wantStatus(failed, "Unhealthy", "2 times in a row, so the VM was ended: refused")
-		r.wantHealth(0, "")
-		wantEqual(t, r.Observation().ExitCode, code)
-		r.Want.Spec.RestartPolicy = restartNever
-		r.wantNoMoreActions()
-		r.Want.Spec.RestartPolicy = restartOnFailure
-		r.wantActions(Start)
+	type exitCase struct {
+		exit     *Exit
+		wantCode int32
 	}
+	runCases(t, map[string]exitCase{
+		"a clean power-off gets code 1":       {powerOff, 1},
+		"a program keeps its code":            {&Exit{Code: 3, Reason: vocab.Exited}, 3},
+		"a terminated process keeps its code": {&Exit{Code: 143, Reason: vocab.Crashed}, 143},
+	}, func(t *testing.T, c exitCase) {
+		r := unhealthyRig(t)
+		r.endGuest(c.exit)
+		r.wantActions()
+
+		r.wantStatus(failed, "Unhealthy", "2 times in a row, so the VM was ended: refused")
+		wantValue(t, "the exit code", r.Observation().ExitCode, c.wantCode)
+		r.wantBackoff(1, Start)
+	})
+}
+
+func TestVMHasNoHealthAfterItsExit(t *testing.T) {
+	r := unhealthyRig(t)
+	r.endGuest(powerOff)
+	r.wantActions()
+	r.wantHealth(logv1.HealthState_HEALTH_STATE_UNSPECIFIED, "")
+}
+
+func TestNewestPolicyDecidesAboutRestartOfUnhealthyVM(t *testing.T) {
+	r := unhealthyRig(t)
+	r.endGuest(powerOff)
+	r.wantActions()
+
+	r.Want.Spec.RestartPolicy = restartNever
+	r.wantNoMoreActions()
+
+	r.Want.Spec.RestartPolicy = restartOnFailure
+	r.wantActions(Start)
 }
 
 func TestCrashThatFailsProbeIsReportedAsCrash(t *testing.T) {
@@ -169,28 +329,53 @@ func TestUnhealthyVMThatEndsForOtherReasonHasNotFailed(t *testing.T) {
 	})
 }
 
-func TestRunIsStableOnlyAfterPassedProbe(t *testing.T) {
-	for _, passes := range []bool{true, false} {
-		for _, ran := range []int64{stableRun - second, stableRun} {
-			r := crashingRig(t)
-			r.addHealthCheck().Interval = blixardv1.Milliseconds(uint32(ran / milli))
-			r.wantActions(Probe)
-			first := Done{Err: "no agent", Unknown: true}
-			failures := uint32(3)
-			if passes {
-				first = Done{}
-				failures = 1
-			}
-			r.finishWith(Probe, first)
-			r.wantActionsAfter(ran, Probe)
-			wantEqual(t, r.Observation().Failures == 0, passes && ran == stableRun)
-			r.finishAction(Probe, "refused")
-			r.wantActions(Stop)
-			r.now += second
-			r.endGuest(powerOff)
-			r.wantBackoff(failures, Start)
-		}
-	}
+// probedRun is the run of a VM between its first probe and its second.
+type probedRun struct {
+	firstProbe   Done
+	length       int64
+	wantFailures uint32
+}
+
+// probedRunRig returns a VM that has crashed twice, and has then had the run. Its second Probe is pending.
+func probedRunRig(t *testing.T, run probedRun) *rig {
+	r := crashingRig(t)
+	r.addHealthCheck().Interval = blixardv1.Milliseconds(uint32(run.length / milli))
+	r.wantActions(Probe)
+
+	r.finishWith(Probe, run.firstProbe)
+	r.wantActionsAfter(run.length, Probe)
+	return r
+}
+
+func TestStableRunResetsFailuresOnlyAfterPassedProbe(t *testing.T) {
+	runCases(t, map[string]probedRun{
+		"a full run with a pass resets them":    {firstProbe: passed, length: stableRun, wantFailures: 0},
+		"a short run with a pass keeps both":    {firstProbe: passed, length: stableRun - second, wantFailures: 2},
+		"a full run without a pass keeps both":  {firstProbe: inconclusive, length: stableRun, wantFailures: 2},
+		"a short run without a pass keeps both": {firstProbe: inconclusive, length: stableRun - second, wantFailures: 2},
+	}, func(t *testing.T, run probedRun) {
+		probedRunRig(t, run).wantFailures(run.wantFailures)
+	})
+}
+
+// The stop takes a second, so each run has lasted for stableRun at its exit.
+func TestUnhealthyExitIsFirstFailureOnlyAfterPassedProbe(t *testing.T) {
+	runCases(t, map[string]probedRun{
+		"first after a pass and a full run":                   {firstProbe: passed, length: stableRun, wantFailures: 1},
+		"first after a pass, if the stop completes the run":   {firstProbe: passed, length: stableRun - second, wantFailures: 1},
+		"third without a pass, after a full run":              {firstProbe: inconclusive, length: stableRun, wantFailures: 3},
+		"third without a pass, if the stop completes the run": {firstProbe: inconclusive, length: stableRun - second, wantFailures: 3},
+	}, func(t *testing.T, run probedRun) {
+		r := probedRunRig(t, run)
+		r.finishWith(Probe, refused)
+		r.wantActions(Stop)
+
+		r.now += second
+		r.endGuest(powerOff)
+		r.wantActions()
+		r.wantFailures(run.wantFailures)
+		r.wantBackoff(run.wantFailures, Start)
+	})
 }
 
 func TestDisturbedProbeIsIgnored(t *testing.T) {

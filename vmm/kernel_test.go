@@ -50,28 +50,52 @@ func TestSlowAgentIsAwaitedWithoutAFallback(t *testing.T) {
 	r.wantNoMoreActions()
 }
 
-func TestOnlyFailuresOfTheGuestBlameItsKernel(t *testing.T) {
-	for name, test := range map[string]struct {
-		reason      vocab.VMReason
-		awaitsAgent bool
-		want        string
-	}{
-		"a panic during the boot":   {vocab.Panicked, true, "new"},
-		"a reset during the boot":   {vocab.Rebooted, true, "new"},
-		"a panic after the boot":    {vocab.Panicked, false, ""},
-		"a share that is lost":      {vocab.ShareLost, true, ""},
-		"a power cut during a boot": {vocab.HostRestarted, true, ""},
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := newKernelRig(t)
-			r.report.AwaitsAgent = test.awaitsAgent
-			r.endGuest(&Exit{Code: 1, Reason: test.reason})
-			r.Observe(r.now, r.report)
-			r.recordExit(r.now)
-			wantEqual(t, r.Observation().LastFailure.GetUnbootedKernel(), test.want)
-			wantEqual(t, r.Observation().KernelBooted, !test.awaitsAgent)
-		})
-	}
+// kernelExit is an exit of a guest with the kernel "new".
+type kernelExit struct {
+	reason    vocab.VMReason
+	hasBooted bool // the agent has responded
+}
+
+func exitedKernelRig(t *testing.T, exit kernelExit) *rig {
+	r := newKernelRig(t)
+	r.report.AwaitsAgent = !exit.hasBooted
+	r.endGuest(&Exit{Code: 1, Reason: exit.reason})
+	r.planWithoutStart()
+	return r
+}
+
+func TestFailureOfGuestDuringBootBlamesItsKernel(t *testing.T) {
+	runCases(t, map[string]kernelExit{
+		"a panic": {reason: vocab.Panicked},
+		"a reset": {reason: vocab.Rebooted},
+	}, func(t *testing.T, exit kernelExit) {
+		r := exitedKernelRig(t, exit)
+		wantValue(t, "the blamed kernel", r.Observation().LastFailure.GetUnbootedKernel(), r.Want.Kernel)
+	})
+}
+
+func TestFailureAfterBootOrOutsideGuestBlamesNoKernel(t *testing.T) {
+	runCases(t, map[string]kernelExit{
+		"a panic after the boot":       {reason: vocab.Panicked, hasBooted: true},
+		"a lost share during the boot": {reason: vocab.ShareLost},
+		"a power cut during the boot":  {reason: vocab.HostRestarted},
+	}, func(t *testing.T, exit kernelExit) {
+		r := exitedKernelRig(t, exit)
+		wantValue(t, "the blamed kernel", r.Observation().LastFailure.GetUnbootedKernel(), "")
+	})
+}
+
+func TestKernelCountsAsBootedOnlyIfAgentRespondedBeforeExit(t *testing.T) {
+	runCases(t, map[string]kernelExit{
+		"booted before a panic":          {reason: vocab.Panicked, hasBooted: true},
+		"not booted before a panic":      {reason: vocab.Panicked},
+		"not booted before a reset":      {reason: vocab.Rebooted},
+		"not booted before a lost share": {reason: vocab.ShareLost},
+		"not booted before a power cut":  {reason: vocab.HostRestarted},
+	}, func(t *testing.T, exit kernelExit) {
+		r := exitedKernelRig(t, exit)
+		wantValue(t, "KernelBooted", r.Observation().KernelBooted, exit.hasBooted)
+	})
 }
 
 func TestFailedStartBlamesItsKernel(t *testing.T) {

@@ -46,23 +46,36 @@ func TestSustainedUseIgnoresPeaksAndSmallChanges(t *testing.T) {
 	}
 }
 
-func TestVictimIsAboveItsAllowance(t *testing.T) {
-	full := HostMemory{MachineMiB: 16384, CapacityMiB: DefaultCapacityMiB(16384), ReservedMiB: 22*640 + 3*256, WholeVMs: 22}
-	score := func(usedMiB int, reservedMiB uint64, mayGrow bool) int {
-		return usedMiB + full.OOMScoreAdj(reservedMiB, mayGrow)*int(full.LimitMiB())/1000
-	}
-	modestService := score(250, 256, true)
-	cases := []struct {
-		name             string
-		victim, survivor int
-	}{
-		{"a service that has grown, before a VM with a usual hypervisor", score(300, 256, true), score(640+40, 640, false)},
-		{"a VM with a large hypervisor, before a service within its reservation", score(640+100, 640, false), modestService},
-		{"another program with 500 MiB, before that service", 500, modestService},
-	}
-	for _, c := range cases {
+// oomScore returns the score that Linux gives to a process, in MiB. The OOM killer ends the process with the highest.
+// An oom_score_adj counts in thousandths of the limit.
+func oomScore(host HostMemory, usedMiB, scoreAdj int) int {
+	return usedMiB + scoreAdj*int(host.LimitMiB())/1000
+}
+
+func TestOOMKillerFirstEndsProcessAboveItsAllowance(t *testing.T) {
+	// The host is full, with 22 VMs that reserve all their memory and 3 services that may grow.
+	const (
+		vmMiB      = 640
+		serviceMiB = 256
+	)
+	host := HostMemory{MachineMiB: 16384, CapacityMiB: DefaultCapacityMiB(16384), ReservedMiB: 22*vmMiB + 3*serviceMiB, WholeVMs: 22}
+	vmAdj := host.OOMScoreAdj(vmMiB, false)
+	serviceAdj := host.OOMScoreAdj(serviceMiB, true)
+
+	usualVM := oomScore(host, vmMiB+40, vmAdj) // with the memory of its hypervisor
+	largeVM := oomScore(host, vmMiB+100, vmAdj)
+	modestService := oomScore(host, serviceMiB-6, serviceAdj)
+	grownService := oomScore(host, serviceMiB+44, serviceAdj)
+	otherProgram := oomScore(host, 500, 0)
+
+	type order struct{ victim, survivor int }
+	runCases(t, map[string]order{
+		"a service that has grown, before a VM with a usual hypervisor":         {victim: grownService, survivor: usualVM},
+		"a VM with a large hypervisor, before a service within its reservation": {victim: largeVM, survivor: modestService},
+		"another program, before a service within its reservation":              {victim: otherProgram, survivor: modestService},
+	}, func(t *testing.T, c order) {
 		if c.victim <= c.survivor {
-			t.Errorf("%s: the scores are %d and %d", c.name, c.victim, c.survivor)
+			t.Errorf("the victim has the score %d, want more than the survivor's %d", c.victim, c.survivor)
 		}
-	}
+	})
 }

@@ -2,27 +2,61 @@ package vmm
 
 import "testing"
 
-func TestOfflineSourceHandsOverAfterStop(t *testing.T) {
+// stoppedSourceRig returns the source of an offline move, whose guest has powered off. The cluster does not allow the Send yet.
+func stoppedSourceRig(t *testing.T) *rig {
 	r := runningRig(t)
-	m := r.assignSource()
-	m.Offline = true
-	m.Send = false
+	move := r.assignSource()
+	move.Offline = true
+	move.Send = false
+
 	r.stopVM()
 	r.endGuest(powerOff)
+	return r
+}
+
+// offlineSendingRig returns the source of an offline move, whose Send is pending.
+func offlineSendingRig(t *testing.T) *rig {
+	r := stoppedSourceRig(t)
+	r.Want.Migration.Send = true
+	r.wantActions(Send)
+	return r
+}
+
+func TestOfflineSourceSendsOnlyWhenClusterAllowsIt(t *testing.T) {
+	r := stoppedSourceRig(t)
 	r.wantNoMoreActions()
 	r.wantStep(0)
-	m.Send = true
+
+	r.Want.Migration.Send = true
 	r.wantActions(Send)
 	r.wantStatus(pending, "Moving", "being copied")
+}
+
+func TestOfflineSourceRepeatsSendUntilHandoverIsReported(t *testing.T) {
+	r := offlineSendingRig(t)
 	r.finishAction(Send, "")
 	r.wantActionsAfter(second, Send)
+
 	r.finishAction(Send, "")
 	r.report.HandedOver = migrationID
 	r.wantNoMoreActions()
 	r.wantStep(stepHandedOver)
+}
 
-	m.Id++
+func TestOfflineSourceHandsOverAgainForNextMove(t *testing.T) {
+	r := offlineSendingRig(t)
+	r.finishAction(Send, "")
+	r.report.HandedOver = migrationID
+	r.wantNoMoreActions()
+
+	r.Want.Migration.Id = migrationID + 1
 	r.wantActions(Send)
+	r.wantStep(0)
+}
+
+func TestFailedSendFailsOfflineMove(t *testing.T) {
+	r := offlineSendingRig(t)
+	r.report.HandedOver = migrationID - 1 // the handover of an earlier move must not hide the failure
 	r.finishAction(Send, "read-only file system")
 	r.wantNoMoreActions()
 	r.wantFailedMigration("read-only file system")

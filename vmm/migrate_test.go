@@ -45,7 +45,7 @@ func (r *rig) wantStep(step logv1.MigrationStep) {
 		want = &logv1.MigrationReport{Id: r.Want.Migration.Id, Step: step}
 	}
 	r.deliverReport()
-	wantEqual(r.t, r.Observation().Migration, want)
+	wantValue(r.t, "the report of the migration", r.Observation().Migration, want)
 }
 
 func (r *rig) wantFailedMigration(cause string) {
@@ -106,28 +106,82 @@ func TestSendNeedsListeningTargetAndRunningGuest(t *testing.T) {
 	})
 }
 
-// An exited source is not restarted either, because the cluster may have recorded a handover.
-func TestSourceReportsFirstFailureAndWaits(t *testing.T) {
-	for cause, fail := range (changes{
-		"refused": func(r *rig) { r.finishAction(Send, "refused") },
-		"stream broke": func(r *rig) {
+// migrationFailure is a way in which a migration fails on one host.
+type migrationFailure struct {
+	fail      func(*rig)
+	wantCause string // a part of the reported message
+}
+
+// sourceFailures begin while the Send is pending.
+var sourceFailures = map[string]migrationFailure{
+	"the Send fails": {
+		fail:      func(r *rig) { r.finishAction(Send, "refused") },
+		wantCause: "refused",
+	},
+	"the transfer fails with a message": {
+		fail: func(r *rig) {
 			r.report.Outgoing = Outgoing{Migration: migrationID, Failed: true, Message: "stream broke"}
+			r.finishAction(Send, "")
 		},
-		"not known":    func(r *rig) { r.report.Outgoing = Outgoing{Migration: migrationID, Failed: true} },
-		"restarted":    func(r *rig) { r.report.Instance.Attempt++ },
-		"ended during": func(r *rig) { r.endGuest(crash) },
-	}) {
-		r := sendingRig(t)
-		fail(r)
-		r.finishAction(Send, "")
-		r.wantNoMoreActions()
+		wantCause: "stream broke",
+	},
+	"the transfer fails without a message": {
+		fail: func(r *rig) {
+			r.report.Outgoing = Outgoing{Migration: migrationID, Failed: true}
+			r.finishAction(Send, "")
+		},
+		wantCause: "the reason is not known",
+	},
+	"another attempt runs than the one to send": {
+		fail: func(r *rig) {
+			r.report.Instance.Attempt++
+			r.finishAction(Send, "")
+		},
+		wantCause: "the VM was restarted",
+	},
+	"the guest crashes": {
+		fail: func(r *rig) {
+			r.endGuest(crash)
+			r.finishAction(Send, "")
+		},
+		wantCause: "the VM ended during its move",
+	},
+}
+
+func failedSourceRig(t *testing.T, failure migrationFailure) *rig {
+	r := sendingRig(t)
+	failure.fail(r)
+	r.wantNoMoreActions()
+	return r
+}
+
+func TestSourceReportsWhyMigrationFailed(t *testing.T) {
+	runCases(t, sourceFailures, func(t *testing.T, failure migrationFailure) {
+		r := failedSourceRig(t, failure)
+		r.wantFailedMigration(failure.wantCause)
+	})
+}
+
+func TestLaterCrashOfSourceDoesNotReplaceCauseOfFailure(t *testing.T) {
+	runCases(t, sourceFailures, func(t *testing.T, failure migrationFailure) {
+		r := failedSourceRig(t, failure)
 		r.endGuest(crash)
 		r.wantNoMoreActions()
-		r.wantFailedMigration(cause)
+		r.wantFailedMigration(failure.wantCause)
+	})
+}
+
+// The cluster may have recorded a handover, even if the source reports a failure.
+func TestSourceThatExitsAfterSendRestartsOnlyWhenMigrationEnds(t *testing.T) {
+	runCases(t, sourceFailures, func(t *testing.T, failure migrationFailure) {
+		r := failedSourceRig(t, failure)
+		r.endGuest(crash)
+		r.wantNoMoreActions()
 		r.wantStatus(pending, "NotMigrated", "ended during its move")
+
 		r.endMigration()
 		r.wantActions(Start)
-	}
+	})
 }
 
 func TestSourceThatExitsBeforeSendIsRestarted(t *testing.T) {
@@ -152,101 +206,252 @@ func TestEarlierMigrationIsCancelledBeforeNextOne(t *testing.T) {
 	r.wantActions(Send)
 }
 
-func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
-	runCases(t, changes{
-		"completed": func(r *rig) { r.deleteVM(); r.wantActions(Kill) },
-		"next move": func(r *rig) { r.assignSource().Id++; r.wantActions(Kill); r.wantStep(0) },
-		"new epoch": func(r *rig) { r.host.Epoch++; r.wantActions(Rebind) },
-		"failed": func(r *rig) {
-			r.endMigration()
-			r.wantActions(Kill)
-			r.wantStatus(stopping, "NotMigrated", "so the VM is restarted")
-			r.endGuest(nil)
-			r.wantActions(Start)
-		},
-		"exited": func(r *rig) {
-			r.endGuest(crash)
-			r.wantNoMoreActions()
-			r.wantStatus(paused, "HandedOver", "has ended here")
-			r.wantStep(stepHandedOver)
-			r.endMigration()
-			r.wantActions(Start)
-		},
-	}, func(t *testing.T, check func(*rig)) {
-		r := sendingRig(t)
-		r.Want.Spec.RestartPolicy = restartNever
-		r.finishAction(Send, "")
-		r.report.Ready = false
-		r.report.HandedOver = migrationID
-		r.wantNoMoreActions()
-		r.wantStatus(paused, "HandedOver", "has stopped here")
-		r.wantStep(stepHandedOver)
-		check(r)
-	})
+// handedOverRig returns a source whose guest has stopped for the target. Its restart policy is "never", so any
+// Start is due to the migration.
+func handedOverRig(t *testing.T) *rig {
+	r := sendingRig(t)
+	r.Want.Spec.RestartPolicy = restartNever
+	r.finishAction(Send, "")
+
+	r.report.Ready = false
+	r.report.HandedOver = migrationID
+	r.wantNoMoreActions()
+	return r
 }
 
-func TestTargetReceivesAndTakesOver(t *testing.T) {
+func TestSourceReportsItsHandover(t *testing.T) {
+	r := handedOverRig(t)
+	r.wantStatus(paused, "HandedOver", "has stopped here")
+	r.wantStep(stepHandedOver)
+}
+
+func TestHandedOverSourceIsKilledWhenMigrationSucceeds(t *testing.T) {
+	r := handedOverRig(t)
+	r.deleteVM() // the cluster removes the VM from its old host
+	r.wantActions(Kill)
+}
+
+func TestHandedOverSourceIsRestartedWhenMigrationFails(t *testing.T) {
+	r := handedOverRig(t)
+	r.endMigration()
+	r.wantActions(Kill)
+	r.wantStatus(stopping, "NotMigrated", "so the VM is restarted")
+
+	r.endGuest(nil)
+	r.wantActions(Start)
+}
+
+func TestHandoverDoesNotCountForNextMigration(t *testing.T) {
+	r := handedOverRig(t)
+	r.assignSource().Id = migrationID + 1
+	r.wantActions(Kill)
+	r.wantStep(0)
+}
+
+func TestHandedOverSourceGetsLeaseOfNewEpoch(t *testing.T) {
+	r := handedOverRig(t)
+	r.host.Epoch++
+	r.wantActions(Rebind)
+}
+
+func TestHandedOverSourceThatExitsRestartsOnlyWhenMigrationEnds(t *testing.T) {
+	r := handedOverRig(t)
+	r.endGuest(crash)
+	r.wantNoMoreActions()
+	r.wantStatus(paused, "HandedOver", "has ended here")
+	r.wantStep(stepHandedOver)
+
+	r.endMigration()
+	r.wantActions(Start)
+}
+
+// buildingTargetRig returns a target whose Build is pending.
+func buildingTargetRig(t *testing.T) *rig {
+	r := newRig(t)
+	r.assignTarget()
+	r.wantActions(Build)
+	return r
+}
+
+// beginReceive completes the pending Build of a target, so that its Receive is pending.
+func (r *rig) beginReceive() {
+	r.t.Helper()
+	r.finishAction(Build, "")
+	r.wantActions(Receive)
+}
+
+// receivingRig returns a target that has started its instance, and is about to get a report of the progress.
+func receivingRig(t *testing.T, progress Incoming) *rig {
+	r := buildingTargetRig(t)
+	r.beginReceive()
+	r.finishAction(Receive, "")
+
+	r.report = reportOf(r.last[Receive])
+	r.report.Incoming = progress
+	return r
+}
+
+// takeOver ends the migration of a loaded target, and completes its TakeOver. The guest is not ready yet.
+func (r *rig) takeOver() {
+	r.t.Helper()
+	r.endMigration()
+	r.wantActions(TakeOver)
+	r.finishAction(TakeOver, "")
+	r.report.Incoming = 0
+}
+
+func TestTargetBuildsOnlyWithLease(t *testing.T) {
 	r := newRig(t)
 	r.assignTarget()
 	clear(r.leases)
 	r.wantActions()
 	r.wantStatus(pending, "NoLease", "no lease")
+
 	r.leases[shortLease.ms] = never
 	r.wantActions(Build)
 	r.wantStatus(building, "Building", "fetching")
-	r.report = Report{Instance: instanceOf(0), Liveness: Down, RunGeneration: r.Want.RunGeneration}
+}
+
+func TestNewerSpecReplacesPendingBuildOfTarget(t *testing.T) {
+	r := buildingTargetRig(t)
+	r.report = Report{Instance: instanceOf(0), Liveness: Down}
 	r.updateSpec()
 	r.wantActions(Build)
+
+	r.finishAction(Build, "")
+	r.wantActions(Receive)
+}
+
+func TestBuiltTargetReceivesGuestAsItsFirstAttempt(t *testing.T) {
+	r := buildingTargetRig(t)
+	r.report = Report{Instance: instanceOf(0), Liveness: Down, RunGeneration: r.Want.RunGeneration} // the files of the Build
 	r.finishAction(Build, "")
 	r.wantStep(0)
-	wantEqual(t, r.wantActions(Receive).Instance, instanceOf(1))
+
+	receive := r.wantActions(Receive)
+	wantValue(t, "the instance of the Receive", receive.Instance, instanceOf(1))
 	r.wantStatus(starting, "Incoming", "being copied")
+}
+
+func TestTargetAwaitsFirstReportOfItsInstance(t *testing.T) {
+	r := buildingTargetRig(t)
+	r.beginReceive()
 	r.finishAction(Receive, "")
 	r.wantNoActionsFor(firstReportTimeout - 1)
-	r.report = reportOf(r.last[Receive])
-	for _, step := range []logv1.MigrationStep{0, stepListening, stepLoaded} {
-		r.report.Incoming++
-		r.wantNoActionsFor(bootTimeout - 1)
-		r.wantStatus(starting, "Incoming", r.report.Incoming.String())
-		r.wantStep(step)
+	r.wantStep(0)
+}
+
+func TestTargetWaitsAndReportsProgressOfItsInstance(t *testing.T) {
+	type progressCase struct {
+		progress Incoming
+		wait     int64
+		wantStep logv1.MigrationStep
 	}
+	runCases(t, map[string]progressCase{
+		"opening is not a step, and may take the boot timeout": {progress: Opening, wait: bootTimeout - 1},
+		"listening is a step without a time limit":             {progress: Listening, wait: hour, wantStep: stepListening},
+		"loaded is a step without a time limit":                {progress: Loaded, wait: hour, wantStep: stepLoaded},
+	}, func(t *testing.T, c progressCase) {
+		r := receivingRig(t, c.progress)
+		r.wantNoActionsFor(c.wait)
+		r.wantStatus(starting, "Incoming", c.progress.String())
+		r.wantStep(c.wantStep)
+	})
+}
+
+func TestLoadedTargetTakesOverWhenMigrationEnds(t *testing.T) {
+	r := receivingRig(t, Loaded)
+	r.wantActions()
+
 	r.endMigration()
 	r.wantActions(TakeOver)
 	r.wantStatus(starting, "TakingOver", "has arrived")
-	r.finishAction(TakeOver, "")
-	r.report.Incoming = 0
-	r.wantNoActionsFor(bootTimeout - 1) // the transfer is not a part of the boot
+}
+
+func TestTransferDoesNotCountAsTimeToBoot(t *testing.T) {
+	r := receivingRig(t, Loaded)
+	r.wantNoActionsFor(2 * bootTimeout)
+
+	r.takeOver()
+	r.wantNoActionsFor(bootTimeout - 1)
+}
+
+func TestGuestThatHasArrivedRunsUntilRestartIsRequested(t *testing.T) {
+	r := receivingRig(t, Loaded)
+	r.takeOver()
 	r.report.Ready = true
 	r.wantNoMoreActions()
+
 	r.restartVM()
 	r.wantActions(Stop)
 }
 
-func TestTargetHasOneAttemptPerMigration(t *testing.T) {
-	receive := func(r *rig, err string) {
-		r.finishAction(Build, "")
-		r.wantActions(Receive)
-		r.finishAction(Receive, err)
-	}
-	for cause, fail := range (changes{
-		"files: no network": func(r *rig) { r.finishAction(Build, "no network") },
-		"no memory":         func(r *rig) { receive(r, "no memory") },
-		"has ended":         func(r *rig) { receive(r, "") },
-		crash.Message:       func(r *rig) { receive(r, ""); r.report = reportOf(r.last[Receive]); r.endGuest(crash) },
-	}) {
-		r := newRig(t)
-		r.assignTarget()
-		r.wantActions(Build)
-		fail(r)
+// targetFailures begin while the Build is pending.
+var targetFailures = map[string]migrationFailure{
+	"the Build fails": {
+		fail:      func(r *rig) { r.finishAction(Build, "no network") },
+		wantCause: "can't build or fetch the VM's files: no network",
+	},
+	"the Receive fails": {
+		fail: func(r *rig) {
+			r.beginReceive()
+			r.finishAction(Receive, "no memory")
+		},
+		wantCause: "no memory",
+	},
+	"the instance is never reported": {
+		fail: func(r *rig) {
+			r.beginReceive()
+			r.finishAction(Receive, "")
+			r.wantNoActionsFor(firstReportTimeout)
+		},
+		wantCause: "the hypervisor on the new host has ended",
+	},
+	"the instance crashes": {
+		fail: func(r *rig) {
+			r.beginReceive()
+			r.finishAction(Receive, "")
+			r.report = reportOf(r.last[Receive])
+			r.endGuest(crash)
+		},
+		wantCause: crash.Message,
+	},
+}
+
+func failedTargetRig(t *testing.T, failure migrationFailure) *rig {
+	r := buildingTargetRig(t)
+	failure.fail(r)
+	r.wantActions()
+	return r
+}
+
+func TestTargetReportsWhyMigrationFailed(t *testing.T) {
+	runCases(t, targetFailures, func(t *testing.T, failure migrationFailure) {
+		r := failedTargetRig(t, failure)
 		r.wantNoMoreActions()
-		r.wantFailedMigration(cause)
+		r.wantFailedMigration(failure.wantCause)
+	})
+}
+
+// The source would not connect to a second instance.
+func TestFailedTargetDoesNotTryAgainForNewSpec(t *testing.T) {
+	runCases(t, targetFailures, func(t *testing.T, failure migrationFailure) {
+		r := failedTargetRig(t, failure)
 		r.updateSpec()
 		r.wantNoMoreActions()
+	})
+}
+
+func TestFailedTargetTriesAgainInNextMigration(t *testing.T) {
+	runCases(t, targetFailures, func(t *testing.T, failure migrationFailure) {
+		r := failedTargetRig(t, failure)
+
+		// The files are removed, and the next migration has a new incarnation.
 		r.report = Report{}
 		r.replaceVM()
 		r.assignTarget()
 		r.wantActions(Build)
-	}
+	})
 }
 
 func TestTargetThatCannotRunIsKilled(t *testing.T) {

@@ -103,28 +103,58 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	})
 }
 
-func TestFinishedVMStartsOnlyOnRequest(t *testing.T) {
-	runCases(t, changes{
-		"restart": (*rig).restartVM,
-		"new incarnation": func(r *rig) {
-			r.replaceVM()
-			r.wantActions(Remove)
-			r.report = Report{}
-			r.finishAction(Remove, "")
-		},
-	}, func(t *testing.T, request func(*rig)) {
-		r := adoptedRig(t)
-		r.Want.Spec.RestartPolicy = restartNever
-		r.endGuest(crash)
-		r.updateSpec()
-		r.wantNoMoreActions()
+// finishedRig returns a VM that has crashed under the policy "never", and whose backoff has passed.
+func finishedRig(t *testing.T) *rig {
+	r := adoptedRig(t)
+	r.Want.Spec.RestartPolicy = restartNever
+	r.endGuest(crash)
+	r.wantNoMoreActions()
+	return r
+}
+
+// startRequests are the ways to start a finished VM.
+var startRequests = changes{
+	"a restart": (*rig).restartVM,
+	"a new incarnation": func(r *rig) {
+		r.replaceVM()
+		r.wantActions(Remove)
+		r.report = Report{}
+		r.finishAction(Remove, "")
+	},
+}
+
+// repeatReport delivers the last report again, as an executor may do at any time.
+func (r *rig) repeatReport() { r.Observe(r.now, r.report) }
+
+func TestNewSpecDoesNotStartFinishedVM(t *testing.T) {
+	r := finishedRig(t)
+	r.updateSpec()
+	r.wantNoMoreActions()
+}
+
+func TestFinishedVMStartsOnRequest(t *testing.T) {
+	runCases(t, startRequests, func(t *testing.T, request func(*rig)) {
+		r := finishedRig(t)
 		request(r)
 		r.wantActions(Build)
-		r.Observe(r.now, r.report)
+		r.repeatReport() // must not finish the VM again
 		r.finishAction(Build, "")
-		wantEqual(t, r.wantActions(Start).Instance.Index, r.Want.Incarnation.Index)
+
+		start := r.wantActions(Start)
+		wantValue(t, "the incarnation of the Start", start.Instance.Index, r.Want.Incarnation.Index)
+	})
+}
+
+func TestRequestGivesFinishedVMOnlyOneStart(t *testing.T) {
+	runCases(t, startRequests, func(t *testing.T, request func(*rig)) {
+		r := finishedRig(t)
+		request(r)
+		r.wantActions(Build)
+		r.finishAction(Build, "")
+		r.wantActions(Start)
+
 		r.finishAction(Start, "no memory")
-		r.Observe(r.now, r.report)
+		r.repeatReport() // is older than the request, and must not renew it
 		r.wantNoMoreActions()
 	})
 }
@@ -287,27 +317,98 @@ func TestPolicyNeverAppliesToFailedStartAfterStop(t *testing.T) {
 	wantEqual(t, strings.Contains(r.Observation().Message, "was killed"), false)
 }
 
-func TestStopKillsOnlyAfterGrace(t *testing.T) {
+// beginStop stops the VM as its user would, and requires the Stop.
+func (r *rig) beginStop() {
+	r.t.Helper()
+	r.stopVM()
+	r.wantActions(Stop)
+	r.wantStatus(stopping, "Stopping", "asked to power off")
+}
+
+// stoppedRig returns a VM that its user has stopped, and whose hypervisor has then exited with an error. Its restart policy is "never".
+func stoppedRig(t *testing.T, answer func(*rig)) *rig {
 	r := runningRig(t)
 	r.Want.Spec.RestartPolicy = restartNever
-	for _, ignored := range []bool{false, true, false} {
-		r.stopVM()
-		r.wantActions(Stop)
-		r.wantStatus(stopping, "Stopping", "asked to power off")
-		if ignored {
-			r.wantActionsAfter(grace, Kill)
-			r.wantStatus(stopping, "Stopping", "was killed")
-			r.wantActionsAfter(killRetry, Kill)
-		}
-		r.endGuest(crash)
-		r.wantNoMoreActions()
+	r.beginStop()
+	answer(r)
+
+	r.endGuest(crash)
+	r.wantNoMoreActions()
+	return r
+}
+
+// startStoppedVM starts the VM in the same run generation, and boots its guest.
+func (r *rig) startStoppedVM() {
+	r.t.Helper()
+	r.Want.Run = true
+	r.wantActions(Start)
+	r.bootGuest()
+}
+
+func TestStopKillsOnlyAfterGrace(t *testing.T) {
+	r := runningRig(t)
+	r.beginStop()
+	r.wantActionsAfter(grace, Kill)
+	r.wantStatus(stopping, "Stopping", "was killed")
+}
+
+func TestKillIsRepeatedWhileProcessLives(t *testing.T) {
+	r := runningRig(t)
+	r.beginStop()
+	r.wantActionsAfter(grace, Kill)
+	r.wantActionsAfter(killRetry, Kill)
+}
+
+func TestExitDuringStopIsNotAFailure(t *testing.T) {
+	runCases(t, answersToStop, func(t *testing.T, answer func(*rig)) {
+		r := stoppedRig(t, answer)
 		r.wantStatus(stopped, "Stopped", "by its user")
-		wantEqual(t, strings.Contains(r.Observation().Message, "was killed"), ignored)
-		wantEqual(t, r.Observation().LastFailure, nil)
+		wantValue(t, "the last failure", r.Observation().LastFailure, nil)
+	})
+}
+
+func TestStoppedVMStartsAgainUnderPolicyNever(t *testing.T) {
+	runCases(t, answersToStop, func(t *testing.T, answer func(*rig)) {
+		r := stoppedRig(t, answer)
 		r.Want.Run = true
 		r.wantActions(Start)
-		r.bootGuest()
+	})
+}
+
+func TestEachStopHasItsOwnGracePeriod(t *testing.T) {
+	runCases(t, answersToStop, func(t *testing.T, firstAnswer func(*rig)) {
+		r := stoppedRig(t, firstAnswer)
+		r.startStoppedVM()
+
+		r.beginStop()
+		r.wantActionsAfter(grace, Kill)
+	})
+}
+
+func TestStoppedVMMentionsKillOnlyIfLastStopNeededIt(t *testing.T) {
+	const (
+		plain    = "the VM was stopped by its user"
+		withKill = plain + "; it did not power off within its grace time, and was killed"
+	)
+	type stopCase struct {
+		answers     []func(*rig) // one for each stop
+		wantMessage string
 	}
+	runCases(t, map[string]stopCase{
+		"not after a power-off":                     {[]func(*rig){obeyStop}, plain},
+		"after a kill that follows a power-off":     {[]func(*rig){obeyStop, ignoreStop}, withKill},
+		"not after a power-off that follows a kill": {[]func(*rig){ignoreStop, obeyStop}, plain},
+	}, func(t *testing.T, c stopCase) {
+		r := stoppedRig(t, c.answers[0])
+		for _, answer := range c.answers[1:] {
+			r.startStoppedVM()
+			r.beginStop()
+			answer(r)
+			r.endGuest(crash)
+			r.wantNoMoreActions()
+		}
+		wantValue(t, "the message", r.Observation().Message, c.wantMessage)
+	})
 }
 
 func TestStopWithoutGraceStillPressesPowerButton(t *testing.T) {
@@ -318,50 +419,70 @@ func TestStopWithoutGraceStillPressesPowerButton(t *testing.T) {
 	r.wantActionsAfter(1, Kill)
 }
 
-func TestKillIsReportedUnlessItWasAskedFor(t *testing.T) {
-	killed := &Exit{Code: codeSIGKILL, Reason: vocab.Killed}
-	stopAndKill := func(r *rig, after int64, exit *Exit) {
-		r.stopVM()
-		r.wantActions(Stop)
-		r.wantActionsAfter(after, Kill)
-		r.report.KilledAfterMs = r.last[Kill].GraceMs
-		r.endGuest(exit)
-	}
-	for name, c := range map[string]struct {
+var killedByHost = &Exit{Code: codeSIGKILL, Reason: vocab.Killed}
+
+// stopAndKill stops the VM, requires the Kill after a delay, and reports the exit.
+func (r *rig) stopAndKill(delay int64, exit *Exit) {
+	r.t.Helper()
+	r.beginStop()
+	r.wantActionsAfter(delay, Kill)
+	r.report.KilledAfterMs = r.last[Kill].GraceMs
+	r.endGuest(exit)
+}
+
+func TestKillAfterGraceOrLeaseIsReported(t *testing.T) {
+	type killCase struct {
 		end  func(*rig)
 		want *logv1.Kill
-	}{
-		"after the grace period":   {func(r *rig) { stopAndKill(r, grace, killed) }, &logv1.Kill{Attempt: 1, GraceMs: uint32(grace / milli)}},
-		"at the end of the lease":  {func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Lapsed}) }, &logv1.Kill{Attempt: 1}},
-		"powered off just in time": {func(r *rig) { stopAndKill(r, grace, &Exit{Reason: vocab.Exited}) }, nil},
-		"by another program":       {func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Crashed}) }, nil},
-		"by an earlier daemon": {func(r *rig) {
-			r.report.KilledAfterMs = 7
-			r.endGuest(killed)
-		}, &logv1.Kill{Attempt: 1, GraceMs: 7}},
-		"fenced while it was suspended and stopping": {func(r *rig) {
-			r.stopVM()
-			r.wantActions(Stop)
-			r.report.Suspension.Since = uint64(r.now)
-			r.report.Epoch++
-			r.wantActions(Kill)
-			r.endGuest(killed)
-		}, &logv1.Kill{Attempt: 1}},
-		"without a grace period": {func(r *rig) {
-			r.Want.Spec.StopGrace = nil
-			stopAndKill(r, 1, killed)
-		}, nil},
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := runningRig(t)
-			c.end(r)
-			r.deliverReport()
-			r.recordExit(r.now)
-			if got := r.Observation().LastKill; !logv1.Equal(got, c.want) {
-				t.Errorf("got %v, want %v", got, c.want)
-			}
-		})
 	}
+	runCases(t, map[string]killCase{
+		"a kill after the grace period has that period": {
+			end:  func(r *rig) { r.stopAndKill(grace, killedByHost) },
+			want: &logv1.Kill{Attempt: 1, GraceMs: grace / milli},
+		},
+		"a kill by an earlier daemon has the period of the report": {
+			end: func(r *rig) {
+				r.report.KilledAfterMs = 7
+				r.endGuest(killedByHost)
+			},
+			want: &logv1.Kill{Attempt: 1, GraceMs: 7},
+		},
+		"a kill at the end of the lease has no period": {
+			end:  func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Lapsed}) },
+			want: &logv1.Kill{Attempt: 1},
+		},
+		"a kill of a suspended guest in another epoch has no period, even during a stop": {
+			end: func(r *rig) {
+				r.beginStop()
+				r.suspendGuest()
+				r.report.Epoch++
+				r.wantActions(Kill)
+				r.endGuest(killedByHost)
+			},
+			want: &logv1.Kill{Attempt: 1},
+		},
+	}, func(t *testing.T, c killCase) {
+		r := runningRig(t)
+		c.end(r)
+		r.planWithoutStart()
+		wantValue(t, "the last kill", r.Observation().LastKill, c.want)
+	})
+}
+
+func TestOtherExitIsNotReportedAsKill(t *testing.T) {
+	runCases(t, changes{
+		"the guest powers off just before the Kill": func(r *rig) { r.stopAndKill(grace, powerOff) },
+		"another program kills the hypervisor":      func(r *rig) { r.endGuest(&Exit{Code: codeSIGKILL, Reason: vocab.Crashed}) },
+		"the user has set no grace period": func(r *rig) {
+			r.Want.Spec.StopGrace = nil
+			r.stopAndKill(1, killedByHost)
+		},
+	}, func(t *testing.T, end func(*rig)) {
+		r := runningRig(t)
+		end(r)
+		r.planWithoutStart()
+		wantValue(t, "the last kill", r.Observation().LastKill, nil)
+	})
 }
 
 // The daemon that has stopped the VM is gone, so only the report shows that the exit was requested.
@@ -658,27 +779,63 @@ func TestFallbackAsFirstStartFulfilsRequest(t *testing.T) {
 	r.wantNoMoreActions()
 }
 
-func TestPauseAndResumeAreRepeatedUntilReported(t *testing.T) {
+// failedPauseRig returns a VM whose first Pause has failed with "no monitor".
+func failedPauseRig(t *testing.T) *rig {
 	r := runningRig(t)
 	r.Want.Paused = true
 	r.wantActions(Pause)
 	r.finishAction(Pause, "no monitor")
+	return r
+}
+
+// failedResumeRig returns a paused VM whose first Resume has failed with "no socket".
+func failedResumeRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.report.Paused = true
+	r.wantActions(Resume)
+	r.finishAction(Resume, "no socket")
+	return r
+}
+
+func TestFailedPauseIsReportedAndRepeated(t *testing.T) {
+	r := failedPauseRig(t)
 	r.wantActionsAfter(pauseRetry, Pause)
 	r.wantStatus(running, "PauseFailed", "no monitor")
+}
+
+func TestFailedResumeIsReportedAndRepeated(t *testing.T) {
+	r := failedResumeRig(t)
+	r.wantActionsAfter(pauseRetry, Resume)
+	r.wantStatus(paused, "ResumeFailed", "no socket")
+}
+
+func TestSuccessfulPauseClearsErrorOfEarlierOne(t *testing.T) {
+	r := failedPauseRig(t)
+	r.wantActionsAfter(pauseRetry, Pause)
 	r.finishAction(Pause, "")
+
 	r.wantActions()
-	r.wantStatus(running, "Running", "")
+	r.wantStatus(running, "Running", "") // the pause is not reported yet
+}
+
+func TestResumeDoesNotWaitForRetryTimeOfPause(t *testing.T) {
+	r := runningRig(t)
+	r.Want.Paused = true
+	r.wantActions(Pause)
+	r.finishAction(Pause, "")
 	r.report.Paused = true
+
 	r.Want.Paused = false
 	r.wantActions(Resume)
 	r.wantStatus(paused, "Resuming", "")
-	r.finishAction(Resume, "no socket")
-	r.wantActionsAfter(pauseRetry, Resume)
-	r.wantStatus(paused, "ResumeFailed", "no socket")
-	r.finishAction(Resume, "no socket")
+}
+
+func TestWithdrawnResumeLeavesNoErrorOrDelay(t *testing.T) {
+	r := failedResumeRig(t)
 	r.Want.Paused = true
 	r.wantActions()
 	r.wantStatus(paused, "Paused", "")
+
 	r.Want.Paused = false
 	r.wantActions(Resume)
 	r.wantStatus(paused, "Resuming", "")
@@ -719,32 +876,68 @@ func TestFullDiskIsNotPauseByUser(t *testing.T) {
 	r.wantActions(Pause)
 }
 
-func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
-	shorter := leaseBound{shortLease.class, 4000}
-	for _, c := range []struct{ from, to, meanwhile leaseBound }{
-		{shortLease, longLease, longLease},
-		{longLease, shortLease, longLease},
-		{shortLease, shorter, shortLease},
-		{shorter, shortLease, shortLease},
-		{shortLease, noLease, leaseBound{noLease.class, shortLease.ms}},
-		{noLease, shortLease, leaseBound{noLease.class, shortLease.ms}},
-	} {
-		r := adoptedRig(t)
-		r.leases[shorter.ms] = never
-		r.report.Lease = c.from.class
-		r.report.LeaseMs = c.from.ms
-		r.assignLease(c.to)
-		r.wantActions(Rebind)
-		r.wantLease(c.meanwhile)
-		r.finishAction(Rebind, "")
-		r.wantLease(c.meanwhile)
-		r.wantActionsAfter(second, Rebind)
-		r.finishAction(Rebind, "")
-		r.report.Lease = c.to.class
-		r.report.LeaseMs = c.to.ms
-		r.wantNoMoreActions()
-		r.wantLease(c.to)
+type leaseChange struct {
+	from, to leaseBound
+	loosest  leaseBound // lets the VM run as long as either of the two
+}
+
+var (
+	shorterLease = leaseBound{shortLease.class, 4000}
+
+	// The class and the length are loosened separately, so a change from or to no lease keeps the length of the other.
+	noLeaseWithLength = leaseBound{noLease.class, shortLease.ms}
+
+	leaseChanges = map[string]leaseChange{
+		"to a looser class":   {from: shortLease, to: longLease, loosest: longLease},
+		"to a stricter class": {from: longLease, to: shortLease, loosest: longLease},
+		"to a shorter length": {from: shortLease, to: shorterLease, loosest: shortLease},
+		"to a longer length":  {from: shorterLease, to: shortLease, loosest: shortLease},
+		"to no lease":         {from: shortLease, to: noLease, loosest: noLeaseWithLength},
+		"from no lease":       {from: noLease, to: shortLease, loosest: noLeaseWithLength},
 	}
+)
+
+func (r *rig) reportLease(lease leaseBound) {
+	r.report.Lease = lease.class
+	r.report.LeaseMs = lease.ms
+}
+
+// rebindingRig returns a VM whose Rebind for the change is pending.
+func rebindingRig(t *testing.T, change leaseChange) *rig {
+	r := adoptedRig(t)
+	r.leases[shorterLease.ms] = never
+	r.reportLease(change.from)
+	r.assignLease(change.to)
+	r.wantActions(Rebind)
+	return r
+}
+
+func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
+	runCases(t, leaseChanges, func(t *testing.T, change leaseChange) {
+		r := rebindingRig(t, change)
+		r.wantLease(change.loosest)
+
+		// The result of the action is not a confirmation. Only the report is.
+		r.finishAction(Rebind, "")
+		r.wantLease(change.loosest)
+
+		r.reportLease(change.to)
+		r.wantActions()
+		r.wantLease(change.to)
+	})
+}
+
+func TestRebindIsRepeatedUntilLeaseIsReported(t *testing.T) {
+	runCases(t, leaseChanges, func(t *testing.T, change leaseChange) {
+		r := rebindingRig(t, change)
+		r.finishAction(Rebind, "")
+		r.wantActionsAfter(second, Rebind)
+
+		r.finishAction(Rebind, "")
+		r.reportLease(change.to)
+		r.wantNoMoreActions()
+		r.wantLease(change.to)
+	})
 }
 
 // A Rebind may take effect although it has failed, or although no report shows it yet.
@@ -806,28 +999,71 @@ func TestVMWithoutLeaseIgnoresEpoch(t *testing.T) {
 	r.wantNoMoreActions()
 }
 
-func TestDeletedVMIsStoppedAndRemoved(t *testing.T) {
+// removingRig returns a deleted VM whose guest has powered off, and whose Remove is pending.
+func removingRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.deleteVM()
+	r.wantActions(Stop)
+	r.endGuest(powerOff)
+	r.wantActions(Remove)
+	return r
+}
+
+// completeRemove lets the pending Remove succeed, and reports that no files are left.
+func (r *rig) completeRemove() {
+	r.t.Helper()
+	r.report = Report{}
+	r.finishAction(Remove, "")
+	r.wantNoMoreActions()
+}
+
+func TestDeletedVMIsStoppedBeforeItIsRemoved(t *testing.T) {
 	r := runningRig(t)
 	r.deleteVM()
 	r.wantActions(Stop)
 	r.wantStatus(deleting, "Deleting", "asked to power off")
+
 	r.endGuest(powerOff)
 	r.wantActions(Remove)
 	r.wantStatus(stopped, "Stopped", "was stopped")
-	for _, files := range []Report{r.report, {}} {
-		r.report = files
+}
+
+func TestFailedRemoveIsRepeatedUntilItSucceeds(t *testing.T) {
+	runCases(t, changes{
+		"while files are reported":      func(*rig) {},
+		"even if no files are reported": func(r *rig) { r.report = Report{} },
+	}, func(t *testing.T, reportFiles func(*rig)) {
+		r := removingRig(t)
+		reportFiles(r)
 		r.finishAction(Remove, "device busy")
 		r.wantStatus(deleting, "RemoveFailed", "device busy")
-		wantEqual(t, r.Removed(), false)
+		wantValue(t, "Removed after the failure", r.Removed(), false)
+
 		r.wantActionsAfter(second, Remove)
-	}
-	r.finishAction(Remove, "")
-	r.wantNoMoreActions()
+		r.completeRemove()
+		wantValue(t, "Removed after the success", r.Removed(), true)
+	})
+}
+
+func TestRemovalIsAcknowledgedWhileVMIsAssigned(t *testing.T) {
+	r := removingRig(t)
+	r.completeRemove()
 	r.wantStatus(deleting, "Removed", "nothing")
-	wantEqual(t, []bool{r.Observation().Removed, r.Idle()}, []bool{true, false})
+	r.wantAcknowledged(true)
+
 	r.unassignVM()
 	r.wantNoMoreActions()
-	wantEqual(t, []bool{r.Observation().Removed, r.Idle()}, []bool{false, true})
+	r.wantAcknowledged(false)
+}
+
+func TestRemovedVMIsIdleOnlyWithoutAssignment(t *testing.T) {
+	r := removingRig(t)
+	r.completeRemove()
+	wantValue(t, "Idle with the assignment", r.Idle(), false)
+
+	r.unassignVM()
+	r.wantNoMoreActions()
+	wantValue(t, "Idle without the assignment", r.Idle(), true)
 }
 
 func TestRemovalDoesNotWaitForBackoff(t *testing.T) {

@@ -147,7 +147,7 @@ func (p *podRig) execute(action *Action) {
 
 func (p *podRig) wantWithin(d int64, actions ...string) {
 	p.t.Helper()
-	wantEqual(p.t, p.runFor(d), actions)
+	wantValue(p.t, "the actions", p.runFor(d), actions)
 }
 
 func (p *podRig) wantContainer(name string, phase logv1.Phase, reason vocab.VMReason) {
@@ -365,30 +365,69 @@ func TestPodIsRestartedIfItsAgentHangs(t *testing.T) {
 	p.wantStatus(stopping, vocab.Unhealthy, "power off")
 }
 
-func TestContainersAreWithdrawnBeforeTheyStop(t *testing.T) {
+// replicaPodRig returns a pod in which web-1, web-2 and web-3 serve one service. Each has a grace period of 3 s.
+func replicaPodRig(t *testing.T) *podRig {
 	replicas := []*blixardv1.Container{server("web-1"), server("web-2"), server("web-3")}
 	for _, replica := range replicas {
 		replica.Service = "web"
 		replica.Interfaces = []*blixardv1.Interface{{}}
 	}
+
 	p := newPodRig(t, replicas...)
 	p.runFor(second)
+	return p
+}
 
+func (p *podRig) wantNothingWithin(d int64) {
+	p.t.Helper()
+	if actions := p.runFor(d); len(actions) > 0 {
+		p.t.Fatalf("the actions within %d ms are %q, want none", d/milli, actions)
+	}
+}
+
+func (p *podRig) wantAwaitedWithdrawals(names ...string) {
+	p.t.Helper()
+	wantValue(p.t, "the awaited withdrawals", p.AwaitedWithdrawals(), names)
+}
+
+func TestContainerStopsOnlyAfterItsWithdrawal(t *testing.T) {
+	p := replicaPodRig(t)
 	p.desiredOf("web-1").Stopped = true
-	p.wantWithin(second)
-	wantEqual(t, p.AwaitedWithdrawals(), []string{"web-1"})
-	wantEqual(t, p.statusOf("web-2").Replica, logv1.ReplicaState_REPLICA_STATE_SERVING)
+	p.wantNothingWithin(second)
+
 	p.ConfirmWithdrawal(p.now, p.now, "web-1")
 	p.wantWithin(second, "Stop web-1")
+}
 
-	// The power button waits for all others, but no longer than their grace period.
+func TestStopOfContainerWithdrawsNoOther(t *testing.T) {
+	p := replicaPodRig(t)
+	p.desiredOf("web-1").Stopped = true
+	p.wantNothingWithin(second)
+
+	p.wantAwaitedWithdrawals("web-1")
+	wantValue(t, "the state of web-2", p.statusOf("web-2").Replica, logv1.ReplicaState_REPLICA_STATE_SERVING)
+}
+
+func TestStopOfPodWithdrawsEachContainerThatStillRuns(t *testing.T) {
+	p := replicaPodRig(t)
+	p.desiredOf("web-1").Stopped = true
+	p.wantWithin(hour, "Stop web-1")
+
 	p.stopVM()
-	p.wantWithin(0)
-	wantEqual(t, p.AwaitedWithdrawals(), []string{"web-2", "web-3"})
+	p.wantNothingWithin(0)
+	p.wantAwaitedWithdrawals("web-2", "web-3")
+}
+
+func TestOpenConnectionsDelayStopOfPodForGraceOfItsContainers(t *testing.T) {
+	p := replicaPodRig(t)
 	p.clients = 1
-	p.ConfirmWithdrawal(p.now, p.now, "web-2")
-	p.ConfirmWithdrawal(p.now, p.now, "web-3")
-	p.wantWithin(2 * second)
+	p.stopVM()
+	p.wantNothingWithin(0)
+	for _, name := range p.AwaitedWithdrawals() {
+		p.ConfirmWithdrawal(p.now, p.now, name)
+	}
+
+	p.wantNothingWithin(2 * second)
 	p.wantWithin(second, "Stop")
 }
 

@@ -138,6 +138,16 @@ func (r *rig) restartVM() {
 }
 func (r *rig) updateSpec() { r.Want.SpecGeneration++ }
 
+// answersToStop are what may happen between a Stop and the exit of the guest.
+var answersToStop = changes{"the guest powers off": obeyStop, "the guest is killed": ignoreStop}
+
+func obeyStop(*rig) {}
+
+func ignoreStop(r *rig) {
+	r.t.Helper()
+	r.wantActionsAfter(grace, Kill)
+}
+
 func (r *rig) assignLease(l leaseBound) {
 	r.Want.Lease = l.class
 	r.Want.LeaseMs = l.ms
@@ -195,6 +205,13 @@ func (r *rig) wantActions(want ...Verb) (last *Action) {
 	return last
 }
 
+// planWithoutStart lets the unit process the exit of its guest. The host is held, so that no Start follows.
+func (r *rig) planWithoutStart() {
+	r.t.Helper()
+	r.held = true
+	r.wantActions()
+}
+
 // wantNoActionsFor lets d pass, and plans whenever the unit is due.
 func (r *rig) wantNoActionsFor(d int64) {
 	r.t.Helper()
@@ -239,21 +256,29 @@ func (r *rig) wantStatus(phase logv1.Phase, reason vocab.VMReason, part string) 
 func (r *rig) wantLease(want leaseBound) {
 	r.t.Helper()
 	o := r.Observation()
-	wantEqual(r.t, leaseBound{o.Lease, o.LeaseMs}, want)
+	if o.Lease != want.class || o.LeaseMs != want.ms {
+		r.t.Fatalf("the reported lease is %v of %d ms, want %v of %d ms", o.Lease, o.LeaseMs, want.class, want.ms)
+	}
 }
 
 func (r *rig) wantFailures(want uint32) {
 	r.t.Helper()
-	wantEqual(r.t, r.Observation().Failures, want)
+	wantValue(r.t, "the number of failures", r.Observation().Failures, want)
 }
 
 func wantEqual[T any](t *testing.T, got, want T) {
+	t.Helper()
+	wantValue(t, "the value", got, want)
+}
+
+// wantValue is wantEqual with a name for the value, which the failure shows.
+func wantValue[T any](t *testing.T, name string, got, want T) {
 	t.Helper()
 	if m, ok := any(got).(proto.Message); ok && proto.Equal(m, any(want).(proto.Message)) {
 		return
 	}
 	if !reflect.DeepEqual(got, want) {
-		t.Fatalf("got %+v, want %+v", got, want)
+		t.Fatalf("%s:\n got %+v\nwant %+v", name, got, want)
 	}
 }
 

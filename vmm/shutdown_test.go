@@ -7,26 +7,67 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
-	runCases(t, map[string]bool{"guest powers off": false, "guest ignores the button": true}, func(t *testing.T, ignored bool) {
-		r := runningRig(t)
-		r.Want.Spec.RestartPolicy = restartNever
-		r.shutdownAt = r.now
-		wantEqual(t, r.wantActions(Stop).Shutdown, true)
-		r.wantStatus(stopping, vocab.HostShutdown, "asked to power off")
-		part := "starts again"
-		if ignored {
-			r.wantActionsAfter(grace, Kill)
-			part = "was killed"
-		}
-		wantEqual(t, r.MayHaveProcess(), true)
+// shuttingDownRig returns a VM whose guest was asked to power off for a shutdown. Its restart policy is "never", so any
+// Start is due to the shutdown.
+func shuttingDownRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.Want.Spec.RestartPolicy = restartNever
+	r.shutdownAt = r.now
+	r.wantActions(Stop)
+	return r
+}
+
+func TestShutdownAsksGuestToPowerOff(t *testing.T) {
+	r := shuttingDownRig(t)
+	wantValue(t, "the Shutdown flag of the Stop", r.last[Stop].Shutdown, true)
+	r.wantStatus(stopping, vocab.HostShutdown, "asked to power off")
+}
+
+func TestShutdownKillsGuestAfterGraceAndReportsIt(t *testing.T) {
+	r := shuttingDownRig(t)
+	r.wantActionsAfter(grace, Kill)
+
+	r.endGuest(powerOff)
+	r.wantActions()
+	r.wantStatus(pending, vocab.HostShutdown, "was killed")
+}
+
+func TestShutdownWaitsForProcessUntilItsExitIsReported(t *testing.T) {
+	runCases(t, answersToStop, func(t *testing.T, answer func(*rig)) {
+		r := shuttingDownRig(t)
+		answer(r)
+		wantValue(t, "MayHaveProcess before the exit", r.MayHaveProcess(), true)
+
 		r.endGuest(powerOff)
+		r.wantActions()
+		wantValue(t, "MayHaveProcess after the exit", r.MayHaveProcess(), false)
+	})
+}
+
+func TestVMStaysPendingDuringShutdown(t *testing.T) {
+	runCases(t, answersToStop, func(t *testing.T, answer func(*rig)) {
+		r := shuttingDownRig(t)
+		answer(r)
+		r.endGuest(powerOff)
+
 		r.wantNoMoreActions()
-		r.wantStatus(pending, vocab.HostShutdown, part)
-		wantEqual(t, r.MayHaveProcess() || r.Observation().Finished, false)
+		r.wantStatus(pending, vocab.HostShutdown, "starts again")
+		wantValue(t, "Finished", r.Observation().Finished, false)
+	})
+}
+
+func TestVMStartsAfterCancelledShutdownWhenClusterReleasesHost(t *testing.T) {
+	runCases(t, answersToStop, func(t *testing.T, answer func(*rig)) {
+		r := shuttingDownRig(t)
+		answer(r)
+		r.endGuest(powerOff)
+		r.wantActions()
+
+		// The host has cancelled the shutdown, but the cluster still records it.
 		r.shutdownAt = 0
 		r.held = true
 		r.wantNoMoreActions()
+
 		r.held = false
 		r.wantActions(Start)
 		r.wantFailures(0)

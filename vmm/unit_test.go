@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -31,51 +32,101 @@ func TestObservationSanitizesBuildError(t *testing.T) {
 	}
 }
 
-func TestObservationDescribesInstance(t *testing.T) {
+// describedRig returns an adopted VM whose report has all details of a guest, and the observation that follows from it.
+func describedRig(t *testing.T) (*rig, *logv1.Observation) {
 	r := adoptedRig(t)
 	r.report.BootMiB = 768
 	r.report.MemoryMiB = 512
 	r.report.FromTemplate = true
 	r.report.Restored = 33
 	r.wantActions()
-	want := &logv1.Observation{
+
+	return r, &logv1.Observation{
 		Uid: "2-17", Incarnation: r.Want.Incarnation, Attempt: 4, Phase: running, Reason: "Running",
 		Lease: shortLease.class, LeaseMs: shortLease.ms, AssignmentRevision: 53, SpecGeneration: 20, BuiltGeneration: 20,
 		BootedMemoryMib: 768, MemoryMib: 512, FromTemplate: true, Restored: 33,
 	}
-	wantEqual(t, r.Observation(), want)
+}
 
+// buildNewSpec assigns spec generation 21, completes its Build, and returns the runner that was built.
+func (r *rig) buildNewSpec() *logv1.Runner {
+	r.t.Helper()
+	runner := &logv1.Runner{StorePath: "/new"}
 	r.updateSpec()
 	r.wantActions(Build)
+	r.finishWith(Build, Done{Runner: runner})
+	return runner
+}
+
+func TestObservationHasDetailsOfReportedInstance(t *testing.T) {
+	r, want := describedRig(t)
+	wantValue(t, "the observation", r.Observation(), want)
+}
+
+func TestNoSpecIsReportedAsBuiltDuringBuild(t *testing.T) {
+	r, want := describedRig(t)
+	r.updateSpec()
+	r.wantActions(Build)
+
 	want.BuiltGeneration = 0
-	wantEqual(t, r.Observation(), want)
+	wantValue(t, "the observation", r.Observation(), want)
+}
+
+func TestBuiltSpecIsReportedWithItsRunner(t *testing.T) {
+	r, want := describedRig(t)
+	runner := r.buildNewSpec()
 
 	want.BuiltGeneration = 21
-	want.Runner = &logv1.Runner{StorePath: "/new"}
-	r.finishWith(Build, Done{Runner: want.Runner})
-	wantEqual(t, r.Observation(), want)
+	want.Runner = runner
+	wantValue(t, "the observation", r.Observation(), want)
+}
 
-	r.report.Liveness = Down
+func TestStartAfterCrashReportsFailureInsteadOfGuest(t *testing.T) {
+	r, want := describedRig(t)
+	r.report.Liveness = Down // the report keeps the details of the guest
 	r.report.Exit = crash
-	r.wantBackoff(1, Start) // the spec generation stays until the new attempt is reported
+	r.wantBackoff(1, Build)
+	r.finishAction(Build, "")
+	r.wantActions(Start)
+
 	want.Attempt = 5
 	want.Phase = starting
 	want.Reason = "Starting"
 	want.Message = "attempt 5"
+
 	want.ExitCode = 139
 	want.Failures = 1
 	want.LastFailure = &logv1.Failure{Attempt: 4, Reason: string(crash.Reason), Message: crash.Message, ExitCode: 139}
+
 	want.BootedMemoryMib = 0
 	want.MemoryMib = 0
 	want.FromTemplate = false
-	wantEqual(t, r.Observation(), want)
+	wantValue(t, "the observation", r.Observation(), want)
+}
 
+// The cluster releases the resources of the old spec in response, and a Start is lost if the daemon crashes.
+func TestOldSpecIsReportedUntilNewAttemptIsReported(t *testing.T) {
+	r := adoptedRig(t)
+	runner := r.buildNewSpec()
+	r.endGuest(crash)
+	r.wantBackoff(1, Start)
+
+	got := r.Observation()
+	wantValue(t, "the spec generation", got.SpecGeneration, 20)
+	wantValue(t, "the built generation", got.BuiltGeneration, 21)
+	wantValue(t, "the runner", got.Runner, runner)
+}
+
+func TestNewIncarnationReportsNoSpecOrRunnerOfOldOne(t *testing.T) {
+	r, want := describedRig(t)
+	r.buildNewSpec()
 	r.replaceVM()
+
 	want.Incarnation = r.Want.Incarnation
 	want.SpecGeneration = 0
 	want.BuiltGeneration = 0
 	want.Runner = nil
-	wantEqual(t, r.Observation(), want)
+	wantValue(t, "the observation", r.Observation(), want)
 }
 
 func TestAbsentReportHasNoInstance(t *testing.T) {
@@ -149,27 +200,53 @@ func TestUnexpectedResultIsIgnored(t *testing.T) {
 	}
 }
 
-func TestRequestedStartCountsUntilInstanceIsGone(t *testing.T) {
-	for _, verb := range []Verb{Start, Receive} {
-		r := newRig(t)
-		r.assignLease(longLease)
-		if verb == Receive {
-			r.assignTarget()
-		}
-		r.wantActions(Build)
-		r.finishAction(Build, "")
-		r.wantActions(verb)
+// launchVerbs are the actions that create an instance.
+var launchVerbs = map[string]Verb{"Start": Start, "Receive": Receive}
+
+// launchingRig returns a VM with a long lease, whose first Start or Receive is pending.
+func launchingRig(t *testing.T, verb Verb) *rig {
+	r := newRig(t)
+	r.assignLease(longLease)
+	if verb == Receive {
+		r.assignTarget()
+	}
+
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	r.wantActions(verb)
+	return r
+}
+
+func TestLeaseOfIssuedStartIsReportedUntilInstanceIsDown(t *testing.T) {
+	runCases(t, launchVerbs, func(t *testing.T, verb Verb) {
+		r := launchingRig(t, verb)
 		r.assignLease(shortLease)
-		for range 2 { // before and after the result
-			r.Observe(r.now, Report{})
-			r.wantLease(longLease)
-			wantEqual(t, r.Observation().NeverRun, false)
-			r.finishAction(verb, "")
-		}
+
+		// An empty report proves nothing, either before the result of the action or after it.
+		r.Observe(r.now, Report{})
+		r.wantLease(longLease)
+		r.finishAction(verb, "")
+		r.Observe(r.now, Report{})
+		r.wantLease(longLease)
+
 		r.Observe(r.now, Report{Instance: instanceOf(1), Liveness: Down, NeverRun: true})
 		r.wantLease(shortLease)
-		wantEqual(t, r.Observation().NeverRun, true)
-	}
+	})
+}
+
+func TestIssuedStartRulesOutNeverRunUntilReportConfirmsIt(t *testing.T) {
+	runCases(t, launchVerbs, func(t *testing.T, verb Verb) {
+		r := launchingRig(t, verb)
+		r.Observe(r.now, Report{})
+		wantValue(t, "NeverRun before the result", r.Observation().NeverRun, false)
+
+		r.finishAction(verb, "")
+		r.Observe(r.now, Report{})
+		wantValue(t, "NeverRun after the result", r.Observation().NeverRun, false)
+
+		r.Observe(r.now, Report{Instance: instanceOf(1), Liveness: Down, NeverRun: true})
+		wantValue(t, "NeverRun after the report of the instance", r.Observation().NeverRun, true)
+	})
 }
 
 func TestUnknownLeaseIsReportedAsNone(t *testing.T) {
@@ -187,19 +264,57 @@ func TestUnitWithInstanceOrPendingActionIsNotIdle(t *testing.T) {
 	}
 }
 
-func TestBackoffDoublesWithJitterOfOneTenth(t *testing.T) {
-	for failures, seconds := range map[uint32]int64{1: 1, 2: 2, 3: 4, 9: 256, 10: 300, 64: 300, 1 << 31: 300} {
-		var delays []int64
-		for i := range 500 {
-			delays = append(delays, backoffDelay(fmt.Sprint("2-", i), failures)/seconds)
-		}
-		low := slices.Min(delays)
-		high := slices.Max(delays)
-		if low < 900*milli || low > 905*milli || high < 1095*milli || high >= 1100*milli {
-			t.Errorf("after %d failures, delays are %d to %d ns for each of %d s", failures, low, high, seconds)
-		}
+type backoffCase struct {
+	failures uint32
+	nominal  time.Duration // the delay without jitter
+}
+
+var backoffCases = map[string]backoffCase{
+	"1 s after the first failure":        {1, time.Second},
+	"2 s after the second":               {2, 2 * time.Second},
+	"4 s after the third":                {3, 4 * time.Second},
+	"256 s after the ninth":              {9, 256 * time.Second},
+	"the limit after the tenth":          {10, 5 * time.Minute},
+	"the limit where a shift overflows":  {64, 5 * time.Minute},
+	"the limit where an int32 overflows": {1 << 31, 5 * time.Minute},
+}
+
+// backoffRange returns the shortest and the longest delay among 500 VMs.
+func backoffRange(failures uint32) (shortest, longest time.Duration) {
+	var delays []time.Duration
+	for i := range 500 {
+		delays = append(delays, time.Duration(backoffDelay(fmt.Sprint("2-", i), failures)))
 	}
-	if backoffDelay("2-17", 10) == backoffDelay("2-17", 11) {
-		t.Error("the jitter of a VM is constant")
+	return slices.Min(delays), slices.Max(delays)
+}
+
+func TestBackoffDoublesUpToFiveMinutes(t *testing.T) {
+	runCases(t, backoffCases, func(t *testing.T, c backoffCase) {
+		shortest, longest := backoffRange(c.failures)
+
+		jitter := c.nominal / 10
+		if shortest < c.nominal-jitter || longest >= c.nominal+jitter {
+			t.Errorf("the delays are %v to %v, want at least %v and less than %v", shortest, longest, c.nominal-jitter, c.nominal+jitter)
+		}
+	})
+}
+
+func TestJitterSpreadsVMsByOneTenthInBothDirections(t *testing.T) {
+	runCases(t, backoffCases, func(t *testing.T, c backoffCase) {
+		shortest, longest := backoffRange(c.failures)
+
+		nearlyTenth := c.nominal * 95 / 1000
+		if shortest > c.nominal-nearlyTenth || longest < c.nominal+nearlyTenth {
+			t.Errorf("the delays are %v to %v, want them to cover %v to %v", shortest, longest, c.nominal-nearlyTenth, c.nominal+nearlyTenth)
+		}
+	})
+}
+
+// Both failures are at the limit, so only the jitter can differ.
+func TestJitterOfVMChangesWithEachFailure(t *testing.T) {
+	tenth := backoffDelay("2-17", 10)
+	eleventh := backoffDelay("2-17", 11)
+	if tenth == eleventh {
+		t.Errorf("the delay is %v after both failures, want different delays", time.Duration(tenth))
 	}
 }

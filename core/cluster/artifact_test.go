@@ -12,61 +12,38 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// An artifact is collected after an hour, unless it has a name or a VM uses it.
-func TestUnusedArtifactsAreCollected(t *testing.T) {
-	s := singleNodeScene(t)
-	s.bootHost("n1")
-	digest := func(i int) string { return strings.Repeat(fmt.Sprint(i), 64) }
-	for i := range 3 {
-		s.request(&logv1.AnnounceArtifactOp{Digest: digest(i), Size: 1, NodeId: FirstID})
-	}
-	s.request(&logv1.TagImageOp{Digest: digest(1), Name: "kernel"})
-	vm := createOp("web", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
-	vm.GetCreateVm().Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: &blixardv1.ImageRef{Digest: digest(2), SizeBytes: 1}}}
-	s.accept(vm)
-	has := func() (list string) {
-		for i := range 3 {
-			if s.Artifact(digest(i)) != nil {
-				list += fmt.Sprint(i)
-			}
-		}
-		return list
-	}
-	collect := func(after uint64) {
-		s.now += after
-		s.apply(&logv1.PruneArtifactsOp{})
-	}
-	const minute = 60 * 1e9
-	collect(55 * minute)
-	if has() != "012" || s.CollectDue(s.now) {
-		t.Errorf("before the hour is over there are %s", has())
-	}
-	if !s.CollectDue(s.now + 10*minute) {
-		t.Error("nothing is ever due")
-	}
-	collect(10 * minute)
-	if has() != "12" {
-		t.Errorf("after it there are %s", has())
-	}
-	// The kernel's hour starts when the VM is deleted.
-	s.request(&logv1.DeleteVMOp{Name: "web"})
-	s.fence("n1", epochFenced, epochFencedLong)
-	if s.VM("web") != nil {
-		t.Fatal("the VM is there")
-	}
-	collect(55 * minute)
-	if has() != "12" {
-		t.Errorf("within an hour of its VM's end there are %s", has())
-	}
-	collect(10 * minute)
-	if has() != "1" {
-		t.Errorf("at the end there are %s", has())
-	}
-	s.request(&logv1.TagImageOp{Digest: digest(1)})
-	collect(65 * minute)
-	if has() != "" {
-		t.Errorf("without its name there are %s", has())
-	}
+// wantKernelAfter lets time pass and prunes the artifacts. It then checks whether aKernel is kept.
+func (s *scene) wantKernelAfter(passed time.Duration, wantKept bool) {
+	s.t.Helper()
+	s.now += uint64(passed)
+	s.apply(&logv1.PruneArtifactsOp{})
+	wantRule(s.t, fmt.Sprintf("the kernel is kept after another %v", passed), s.Artifact(aKernel.Digest) != nil, wantKept)
+}
+
+func TestUnusedArtifactIsCollectedAfterAnHour(t *testing.T) {
+	s := newScene(t, "ant")
+	s.wantKernelAfter(55*time.Minute, true)
+	wantRule(t, "a collection is due after 55 minutes", s.CollectDue(s.now), false)
+	wantRule(t, "a collection is due after 65 minutes", s.CollectDue(s.now+uint64(10*time.Minute)), true)
+	s.wantKernelAfter(10*time.Minute, false)
+}
+
+func TestArtifactIsKeptUntilAnHourAfterItsLastVM(t *testing.T) {
+	s := webScene(t, imageSpec())
+	s.wantKernelAfter(2*time.Hour, true)
+
+	s.deleteAndAck("web")
+	s.wantKernelAfter(55*time.Minute, true)
+	s.wantKernelAfter(10*time.Minute, false)
+}
+
+func TestArtifactIsKeptWhileItHasAName(t *testing.T) {
+	s := newScene(t, "ant")
+	s.accept(&logv1.TagImageOp{Digest: aKernel.Digest, Name: "kernel"})
+	s.wantKernelAfter(3*time.Hour, true)
+
+	s.accept(&logv1.TagImageOp{Digest: aKernel.Digest, Name: ""})
+	s.wantKernelAfter(65*time.Minute, false)
 }
 
 // A qcow2 file is smaller than the disk that it holds. The VM gets the size of the disk.

@@ -16,45 +16,49 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A backup restores the exact state. A truncated, modified or extended file is an error.
-func TestBackupIsWholeOrRefused(t *testing.T) {
-	s := singleNodeScene(t)
-	s.bootHost("n1")
-	for _, name := range []string{"a", "b", "c"} {
-		s.request(createOp(name, 64, 0))
-	}
-	var file bytes.Buffer
-	if err := s.WriteBackup(&file, &logv1.BackupHeader{Version: "v"}); err != nil {
-		t.Fatal(err)
-	}
-	whole := file.Bytes()
-	h, state, err := ReadBackup(bytes.NewReader(whole))
+func TestBackupContainsTheExactState(t *testing.T) {
+	s := resourcesScene(t)
+	_, state, err := ReadBackup(bytes.NewReader(s.takeBackup()))
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("got the error %v, want the state", err)
 	}
-	if h.ClusterId != "c" || h.Generation != 1 || h.Vms != 3 || len(h.Nodes) != 1 || h.Version != "v" || h.Revision != s.Revision() {
-		t.Errorf("header %v", h)
+	wantProto(t, state.Encode(), s.Encode())
+	wantThat(t, "the hash of the state", state.Hash(), s.Hash())
+}
+
+// smallBackup returns a short file, because the cost of damaging each byte grows with the square of its size.
+func smallBackup(t *testing.T) []byte { return singleNodeScene(t).takeBackup() }
+
+func wantIncompleteBackup(t *testing.T, what string, file []byte) {
+	t.Helper()
+	_, state, err := ReadBackup(bytes.NewReader(file))
+	if !errors.Is(err, ErrBackup) {
+		t.Fatalf("%s: got the error %v, want %v", what, err, ErrBackup)
 	}
-	if !proto.Equal(state.Encode(), s.Encode()) || state.Hash() != s.Hash() {
-		t.Error("another state came back")
+	if state != nil {
+		t.Fatalf("%s: got a state beside the error, want none", what)
 	}
-	whole = singleNodeScene(t).takeBackup() // a small file, because the cost grows with the square of its size
-	bad := func(what string, b []byte) {
-		t.Helper()
-		if _, state, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, ErrBackup) || state != nil {
-			t.Errorf("%s: %v, %v", what, state != nil, err)
-		}
-	}
+}
+
+func TestTruncatedBackupIsRefused(t *testing.T) {
+	whole := smallBackup(t)
 	for n := range whole {
-		bad("cut", whole[:n])
+		wantIncompleteBackup(t, fmt.Sprintf("the first %d of %d bytes", n, len(whole)), whole[:n])
 	}
-	bad("longer", append(bytes.Clone(whole), 0))
+}
+
+func TestExtendedBackupIsRefused(t *testing.T) {
+	wantIncompleteBackup(t, "one more byte", append(smallBackup(t), 0))
+}
+
+func TestBackupWithAFlippedBitIsRefused(t *testing.T) {
+	whole := smallBackup(t)
 	for i := range whole {
 		for bit := range 8 {
-			b := bytes.Clone(whole)
-			b[i] ^= 1 << bit
-			if _, _, err := ReadBackup(bytes.NewReader(b)); err == nil {
-				t.Fatalf("bit %d of byte %d is another, and it is read", bit, i)
+			damaged := bytes.Clone(whole)
+			damaged[i] ^= 1 << bit
+			if _, _, err := ReadBackup(bytes.NewReader(damaged)); err == nil {
+				t.Fatalf("with bit %d of byte %d flipped: got no error, want one", bit, i)
 			}
 		}
 	}

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -31,44 +30,53 @@ func (s *scene) addKernel() {
 }
 
 func TestContainerImageIsLookedUpOnce(t *testing.T) {
-	s := defaultSettingsScene(t)
-	if r := s.request(createContainerCmd("web", &blixardv1.ContainerImage{Reference: "web"})); r.GetError().GetReason() != "ContainerMissing" {
-		t.Fatalf("an image that the cluster does not have: %v", r)
-	}
-	root := s.addFile("1")
-	config := &logv1.ContainerConfig{
-		References: []string{"web:latest"}, Entrypoint: []string{"/entry"}, Command: []string{"serve"}, Env: map[string]string{"A": "1", "B": "1"}, User: "www",
-	}
-	s.accept(&logv1.AddContainerOp{Digest: root.Digest, Container: config})
-	if r := s.request(createContainerCmd("web", &blixardv1.ContainerImage{Reference: "docker.io/library/web"})); r.GetError().GetReason() != "GuestKernelMissing" {
-		t.Fatalf("without a kernel: %v", r)
-	}
-	s.addKernel()
-	vm := s.request(createContainerCmd("web", &blixardv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}})).GetVm()
-	image := vm.GetSpec().GetBoot()
-	p := image.GetProgram()
-	if !slices.Equal(p.GetArgv(), []string{"/entry", "-v"}) || !maps.Equal(p.GetEnv(), map[string]string{"A": "1", "B": "2"}) || p.GetUser() != "www" {
-		t.Errorf("the program is %v", p)
-	}
-	if d := image.GetDisks(); len(d) != 2 || d[0].GetSource().GetDigest() != root.Digest || !d[0].ReadOnly || d[0].SizeMiB() != 3 || d[1].SizeMiB() != 20480 {
-		t.Errorf("the disks are %v", image.GetDisks())
-	}
-	if !vmspec.WaitsForHost(vm.GetSpec()) || vm.GetWrittenSpec().GetImage() == nil {
-		t.Errorf("the VM is %v", vm)
-	}
+	s := containerScene(t)
+	s.accept(createCmd("app", referenceSpec("web")))
+	s.addImage("2", &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}})
+	wantFields(t, s.Artifact(fileNamed("1").Digest), fields{"Container.References": nil})
 
-	// The name belongs to another image now. The VM keeps its own, also with another spec.
-	s.accept(&logv1.AddContainerOp{Digest: s.addFile("2").Digest, Container: config})
-	if refs := s.Artifact(root.Digest).Container.References; len(refs) != 0 {
-		t.Errorf("the old image is still named %v", refs)
+	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
+	s.wantVM("app", fields{"Spec.Vcpus": 2, "Spec.GetBoot.Disks.0.Source": fileNamed("1")})
+
+	s.accept(createCmd("next", referenceSpec("web")))
+	s.wantVM("next", fields{"Spec.GetBoot.Disks.0.Source": fileNamed("2")})
+}
+
+func TestContainerNeedsAGuestKernel(t *testing.T) {
+	s := defaultSettingsScene(t)
+	s.addImage("1", &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}})
+	wantErrorReason(t, s.ignore(createCmd("app", referenceSpec("web"))).GetError(), "GuestKernelMissing")
+}
+
+func TestSpecOverridesTheCommandAndEnvironmentOfItsImage(t *testing.T) {
+	s := containerScene(t)
+	s.addImage("2", &logv1.ContainerConfig{
+		References: []string{"db:latest"}, Entrypoint: []string{"/entry"}, Command: []string{"serve"},
+		Env: map[string]string{"A": "image", "B": "image"}, User: "www",
+	})
+
+	image := &blixardv1.ContainerImage{Reference: "docker.io/library/db", Args: []string{"-v"}, Env: map[string]string{"B": "spec"}}
+	program := s.accept(createContainerCmd("db", image)).GetVm().Spec.GetBoot().Program
+	wantValues(t, program.Argv, "/entry", "-v")
+	wantFields(t, program, fields{"Env": map[string]string{"A": "image", "B": "spec"}, "User": "www"})
+}
+
+func TestContainerBootsItsImageBelowAWritableLayer(t *testing.T) {
+	s := containerScene(t)
+	vm := s.accept(createCmd("app", referenceSpec("web"))).GetVm()
+
+	disks := vm.Spec.GetBoot().Disks
+	if len(disks) != 2 {
+		t.Fatalf("got the disks %v, want the image and a writable layer", disks)
 	}
-	r := s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
-	if spec := r.GetVm().GetSpec(); spec.GetVcpus() != 2 || spec.GetBoot().GetDisks()[0].GetSource().GetDigest() != root.Digest {
-		t.Errorf("the updated spec is %v", spec)
-	}
-	if r := s.request(createContainerCmd("next", &blixardv1.ContainerImage{Reference: "web"})); r.GetVm().GetSpec().GetBoot().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
-		t.Errorf("the next VM is %v", r)
-	}
+	wantFields(t, disks[0], fields{"Source": fileNamed("1"), "ReadOnly": true, "SizeMiB": 3})
+	wantFields(t, disks[1], fields{"ReadOnly": false, "SizeMiB": 20480})
+	wantFields(t, vm, fields{"WrittenSpec.GetImage.Reference": "web"})
+}
+
+func TestContainerWaitsForItsHostByDefault(t *testing.T) {
+	vm := containerScene(t).accept(createCmd("app", referenceSpec("web"))).GetVm()
+	wantRule(t, "the VM waits for the host of its writable layer", vmspec.WaitsForHost(vm.Spec), true)
 }
 
 func TestImageInUseIsNotDeleted(t *testing.T) {

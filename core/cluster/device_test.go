@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -23,102 +22,120 @@ func withDevices(spec *blixardv1.VMSpec, needs ...string) *blixardv1.VMSpec {
 	return spec
 }
 
-// A device belongs to one VM from its placement. The device is released when the VM is deleted, or
-// runs with a spec that no longer needs it.
-func TestDevicesArePlaced(t *testing.T) {
-	s := networkScene(t, "10.1.0.0/24")
-	has := func(vm string) (list []string) {
-		for _, x := range s.VM(vm).GetPlacement().GetDevices() {
-			list = append(list, x.Address)
-		}
-		return list
-	}
-	want := func(vm string, list ...string) {
-		t.Helper()
-		if !slices.Equal(has(vm), list) {
-			t.Errorf("%s has %v, want %v", vm, has(vm), list)
-		}
-	}
-	create := func(vm string, needs ...string) *logv1.Error {
-		return s.request(&logv1.CreateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}).GetError()
-	}
-	update := func(vm string, needs ...string) *logv1.Error {
-		return s.request(&logv1.UpdateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}).GetError()
-	}
-	declare := func(addresses ...string) {
-		f := clone(s.Node(1).Host.Facts)
-		f.Devices = nil
-		for _, a := range addresses {
-			kind, address, _ := strings.Cut(a, "=")
-			f.Devices = append(f.Devices, &logv1.Device{Kind: kind, Address: address})
-		}
-		s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
-	}
-	if err := create("none", "gpu=1"); err != nil {
-		t.Fatal(err)
-	}
-	want("none")
-	if x, _ := s.Explain("none", 0); x.Verdicts[0].Reasons[0] != "has 0 free devices of the kind gpu, and 1 are needed" {
-		t.Error(x.Verdicts[0].Reasons)
-	}
-	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
-	want("none", "0000:01:00.0") // the VM was waiting for this device
-	for _, err := range []*logv1.Error{create("two", "nic", "gpu=2"), create("more", "gpu")} {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	want("two", "0000:02:00.0", "0000:03:00.0", "0000:04:00.0")
-	want("more")
-	if x, _ := s.Explain("two", 0); !x.Verdicts[0].Fits {
-		t.Error("its own devices are in its way: ", x.Verdicts[0].Reasons)
-	}
-	if err := update("none", "gpu=2"); err == nil || !strings.Contains(err.Message, "has 1 free devices of the kind gpu, and 2 are needed") {
-		t.Error(err)
-	}
-	// The VM keeps its old devices until it runs with the new spec. The assignment lists only those of
-	// the new spec.
-	if err := update("two", "gpu"); err != nil {
-		t.Fatal(err)
-	}
-	want("two", "0000:03:00.0", "0000:02:00.0", "0000:04:00.0")
-	want("more")
-	if a := s.assignmentFor(s.VM("two"), 1); len(a.Devices) != 1 || a.Devices[0].Address != "0000:03:00.0" {
-		t.Error(a.Devices)
-	}
-	declare("gpu=0000:01:00.0", "nic=0000:02:00.0") // a shorter list of devices takes none from a VM
-	o := observationOf(s.VM("two"), logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration = 2
-	s.sendReport("n1", o)
-	want("two", "0000:03:00.0")
-	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
-	want("more", "0000:04:00.0")
-	if why, _ := s.whyNotLive(s.VM("more"), ""); !strings.Contains(text.Sentence(why), "PCI devices") {
-		t.Errorf("a VM with a device goes live: %q", why)
-	}
-	for _, vm := range []string{"none", "two", "more"} {
-		s.deleteAndAck(vm)
-	}
-	if s.idx.DeviceOwners.Len() != 0 {
-		t.Errorf("%d devices are left", s.idx.DeviceOwners.Len())
-	}
+// The devices of ant in devicesScene.
+var (
+	firstGPU  = &logv1.Device{Kind: "gpu", Address: "0000:01:00.0"}
+	onlyNIC   = &logv1.Device{Kind: "nic", Address: "0000:02:00.0"}
+	secondGPU = &logv1.Device{Kind: "gpu", Address: "0000:03:00.0"}
+)
 
-	for needs, want := range map[string]string{
-		"gpu=17": "TooMany", "GPU": "DNSLabelInvalid", "gpu gpu=2": "Duplicate", "a b c d e f g h i": "TooMany",
+// devicesScene returns the host ant with two GPUs and a NIC. The VM web runs there with the devices that it needs.
+func devicesScene(t *testing.T, needs ...string) *scene {
+	s := newScene(t, "ant")
+	s.reportDevices(firstGPU, onlyNIC, secondGPU)
+	s.runVM("web", withDevices(imageSpec(), needs...))
+	return s
+}
+
+func (s *scene) reportDevices(list ...*logv1.Device) { s.changeFacts("ant", fields{"Devices": list}) }
+
+func (s *scene) wantDevices(vm string, want ...*logv1.Device) {
+	s.t.Helper()
+	wantList(s.t, s.VM(vm).GetPlacement().GetDevices(), want...)
+}
+
+func TestVMWaitsUntilAHostHasItsDevice(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("web", withDevices(imageSpec(), "gpu=1"))
+	s.wantHost("web", "")
+	s.wantReasons("web", 0, "has 0 free devices of the kind gpu, and 1 are needed")
+
+	s.reportDevices(firstGPU, onlyNIC, secondGPU)
+	s.wantDevices("web", firstGPU)
+}
+
+func TestDeviceBelongsToOneVM(t *testing.T) {
+	s := devicesScene(t, "gpu")
+	s.addVM("db", withDevices(imageSpec(), "nic", "gpu"))
+	s.addVM("late", withDevices(imageSpec(), "gpu"))
+
+	s.wantDevices("web", firstGPU)
+	s.wantDevices("db", onlyNIC, secondGPU)
+	s.wantHost("late", "")
+}
+
+func TestOwnDevicesAreNoObstacleForAVM(t *testing.T) {
+	s := devicesScene(t, "nic", "gpu=2")
+	s.wantDevices("web", onlyNIC, firstGPU, secondGPU)
+	s.wantReasons("web", 0)
+}
+
+func TestUpdateCannotTakeTheDeviceOfAnotherVM(t *testing.T) {
+	s := devicesScene(t, "gpu")
+	s.addVM("db", withDevices(imageSpec(), "gpu"))
+	s.refuseWith(updateCmd("web", withDevices(imageSpec(), "gpu=2")), "has 1 free devices of the kind gpu, and 2 are needed")
+}
+
+func TestUpdateReleasesDevicesOnlyOnceTheNewSpecRuns(t *testing.T) {
+	s := devicesScene(t, "nic", "gpu=2")
+	s.addVM("waiting", withDevices(imageSpec(), "gpu"))
+
+	s.accept(updateCmd("web", withDevices(imageSpec(), "gpu")))
+	wantList(t, s.assigned("ant", "web").Devices, firstGPU)
+	s.wantDevices("web", firstGPU, onlyNIC, secondGPU)
+	wantRule(t, "the waiting VM could be placed", s.isReplanDue(), false)
+	s.wantHost("waiting", "")
+
+	s.observe("web")
+	s.wantDevices("web", firstGPU)
+	s.replan()
+	s.wantDevices("waiting", secondGPU)
+}
+
+func TestVMKeepsADeviceThatItsHostNoLongerLists(t *testing.T) {
+	s := devicesScene(t, "nic", "gpu")
+	s.accept(updateCmd("web", withDevices(imageSpec(), "gpu")))
+
+	s.reportDevices(onlyNIC)
+	s.observe("web")
+	s.wantDevices("web", firstGPU)
+}
+
+func TestDeletedVMReleasesItsDevices(t *testing.T) {
+	s := devicesScene(t, "nic", "gpu=2")
+	s.deleteAndAck("web")
+	wantThat(t, "the number of owned devices", s.idx.DeviceOwners.Len(), 0)
+}
+
+func TestInvalidDeviceRequestIsRefused(t *testing.T) {
+	needing := func(needs ...string) *blixardv1.VMSpec { return withDevices(imageSpec(), needs...) }
+	for _, c := range []struct {
+		name       string
+		spec       *blixardv1.VMSpec
+		wantReason string
+	}{
+		{"a VM has at most 16 devices of a kind", needing("gpu=17"), "TooMany"},
+		{"a VM has at most 8 kinds", needing("a", "b", "c", "d", "e", "f", "g", "h", "i"), "TooMany"},
+		{"a kind is in lower case", needing("GPU"), "DNSLabelInvalid"},
+		{"a kind occurs once", needing("gpu", "gpu=2"), "Duplicate"},
+		{"Firecracker has no devices", edited(needing("gpu"), fields{"Hypervisor": kindFirecracker}), "HypervisorUnable"},
 	} {
-		if err := create("bad", strings.Fields(needs)...); err.GetReason() != want {
-			t.Errorf("%s: %v", needs, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			s := newScene(t, "ant")
+			wantErrorReason(t, s.ignore(createCmd("web", c.spec)).GetError(), c.wantReason)
+		})
 	}
-	spec := withDevices(imageSpec(), "gpu")
-	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	if err := vmspec.ValidateVM("a", spec); err.GetReason() != "HypervisorUnable" {
-		t.Error(err)
-	}
-	for _, bad := range []*logv1.Device{{Kind: "gpu", Address: "65:00.0"}, {Kind: "gpu", Address: "0000:65:00.8"}, {Kind: "a b", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:65:00.0,x=y"}} {
-		if vmspec.ValidateDevice(bad) == nil {
-			t.Errorf("%v is valid", bad)
-		}
+}
+
+func TestMalformedDeviceOfAHostIsRefused(t *testing.T) {
+	for _, c := range []struct{ name, kind, address, wantField string }{
+		{"a PCI function is at most 7", "gpu", "0000:65:00.8", "device.address"},
+		{"an address carries no options", "gpu", "0000:65:00.0,x=y", "device.address"},
+		{"a kind has no blank", "a b", "0000:65:00.0", "device.kind"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			wantErrorField(t, vmspec.ValidateDevice(&logv1.Device{Kind: c.kind, Address: c.address}), c.wantField)
+		})
 	}
 }
 

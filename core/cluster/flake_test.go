@@ -20,31 +20,35 @@ func flakeSpec(c *blixardv1.MicrovmConfig) *blixardv1.VMSpec {
 }
 
 func TestFlakeConfigDecidesPlacement(t *testing.T) {
-	for obstacle, c := range map[string]struct {
-		config *blixardv1.MicrovmConfig
-		fit    int
+	type config = blixardv1.MicrovmConfig
+	for _, c := range []struct {
+		name         string
+		config       *config
+		wantPlaced   int    // how many VMs with this config fit on three hosts, of which one has GPUs
+		wantObstacle string // of the next VM
 	}{
-		"has the interface vm-web of the VM": {&blixardv1.MicrovmConfig{HostInterfaces: []string{"vm-web"}}, 3},
-		"forwards its port 2222/tcp":         {&blixardv1.MicrovmConfig{Ports: []*blixardv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3},
-		"has no interface eth9":              {&blixardv1.MicrovmConfig{HostLinks: []string{"eth9"}}, 0},
-		"qemu-bridge-helper":                 {&blixardv1.MicrovmConfig{NeedsBridgeHelper: true}, 0},
-		"/srv/mail":                          {&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/mail"}}}, 0},
-		"disk":                               {&blixardv1.MicrovmConfig{DiskBytes: (1 << 25) * blixardv1.MiB}, 0},
-		"no host":                            {&blixardv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
+		{"each host gives the name of an interface to one VM", &config{HostInterfaces: []string{"vm-web"}}, 3, "has the interface vm-web of the VM"},
+		{"each host forwards a port to one VM", &config{Ports: []*blixardv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3, "forwards its port 2222/tcp"},
+		{"a PCI address goes to one VM on the host that has it", &config{PciDevices: []string{"0000:66:00.0"}}, 1, "no host"},
+		{"the host needs the link", &config{HostLinks: []string{"eth9"}}, 0, "has no interface eth9"},
+		{"the host needs the bridge helper", &config{NeedsBridgeHelper: true}, 0, "qemu-bridge-helper"},
+		{"the host must allow the mounted path", &config{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/mail"}}}, 0, "/srv/mail"},
+		{"the host needs space for the disks", &config{DiskBytes: 32 << 40}, 0, "disk"},
 	} {
-		s := nixScene(t)
-		n := s.NodeByName("n2")
-		f := clone(n.Host.Facts)
-		f.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:66:00.0"}}
-		s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
-		for i := range c.fit {
-			if p := s.accept(createCmd(fmt.Sprint("vm", i), flakeSpec(c.config))).GetVm().Placement; p.GetMemoryMib() != 96 || p.Hypervisor != c.config.Hypervisor {
-				t.Errorf("%s: VM %d has %v", obstacle, i, p)
+		t.Run(c.name, func(t *testing.T) {
+			s := nixScene(t)
+			s.changeFacts("n2", fields{"Devices": []*logv1.Device{{Kind: "gpu", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:66:00.0"}}})
+			spec := flakeSpec(c.config)
+
+			for i := range c.wantPlaced {
+				vm := s.accept(createCmd(fmt.Sprint("vm", i), spec)).GetVm()
+				wantFields(t, vm, fields{"Placement.MemoryMib": c.config.MemoryBytes / blixardv1.MiB, "Placement.Hypervisor": c.config.Hypervisor})
 			}
-		}
-		if vm := s.accept(createCmd("last", flakeSpec(c.config))).GetVm(); vm.Placement != nil || !strings.Contains(text.Sentence(vm.Status.Message), obstacle) {
-			t.Errorf("%s: one more VM has %v: %s", obstacle, vm.Placement, text.Sentence(vm.Status.Message))
-		}
+
+			s.accept(createCmd("next", spec))
+			s.wantHost("next", "")
+			wantWords(t, s.VM("next").Status.Message, c.wantObstacle)
+		})
 	}
 }
 

@@ -675,3 +675,29 @@ func (s *scene) wantEvent(kind, vm, node, message string) {
 		s.t.Errorf("events:\n got %q\nwant %q among them", got, want)
 	}
 }
+
+// explanation returns what 'vm explain' shows for a VM.
+func (s *scene) explanation(vm string) *logv1.Explanation {
+	s.t.Helper()
+	e, err := s.Explain(vm, 0)
+	if err != nil {
+		s.t.Fatalf("explaining %s fails with %v, want an explanation", vm, err)
+	}
+	return e
+}
+
+func (s *scene) wantReservedMemory(host string, mib uint64) {
+	s.t.Helper()
+	wantThat(s.t, "the reserved memory of "+host+" in MiB", s.node(host).Host.GetAllocated().GetMemoryMib(), mib)
+}
+
+func (s *scene) wantReservedDisk(host string, mib uint64) {
+	s.t.Helper()
+	wantThat(s.t, "the reserved disk space of "+host+" in MiB", s.reservedMiB(host), mib)
+}
+
+// wantEventCount checks how many events of a kind all entries have added.
+func (s *scene) wantEventCount(kind string, want int) {
+	s.t.Helper()
+	wantThat(s.t, "the number of "+kind+" events", s.eventsOf(kind), want)
+}

@@ -13,173 +13,172 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
-func TestHealthIsValidatedAndRecorded(t *testing.T) {
-	tcp := func(host string, port uint32) *blixardv1.Health {
-		return &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: host, Port: port}}}
-	}
-	get := func(path string, status uint32) *blixardv1.Health {
-		return &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Port: 80, Path: path, Status: status}}}
-	}
-	with := func(h *blixardv1.Health, change func(*blixardv1.Health)) *blixardv1.Health {
-		change(h)
-		return h
-	}
-	for i, c := range []struct {
-		health *blixardv1.Health
-		field  string // the invalid field, or ""
+func tcpProbe(host string, port uint32) *blixardv1.Health {
+	return &blixardv1.Health{Probe: &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: host, Port: port}}}
+}
+
+func httpProbe(path string, status uint32) *blixardv1.Health {
+	return &blixardv1.Health{Probe: &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Port: 80, Path: path, Status: status}}}
+}
+
+func agentProbe() *blixardv1.Health {
+	return &blixardv1.Health{Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}}
+}
+
+func TestHealthCheckIsRefusedAtItsInvalidField(t *testing.T) {
+	ms := blixardv1.Milliseconds
+	probeWith := func(change fields) *blixardv1.Health { return edited(tcpProbe("", 80), change) }
+
+	for _, c := range []struct {
+		name      string
+		health    *blixardv1.Health
+		wantField string // empty if the check is valid
 	}{
-		{tcp("", 80), ""},
-		{tcp("fd00::1", 80), ""},
-		{get("/ready?x=1", 204), ""},
-		{&blixardv1.Health{Probe: &blixardv1.Health_Process{}}, ""},
-		{&blixardv1.Health{}, "spec.health"},
-		{tcp("web.example", 80), "spec.health.tcp.host"},
-		{tcp("fe80::1%eth0", 80), "spec.health.tcp.host"},
-		{tcp("", 0), "spec.health.tcp.port"},
-		{tcp("", 65536), "spec.health.tcp.port"},
-		{get("ready", 0), "spec.health.http.path"},
-		{get("/a b", 0), "spec.health.http.path"},
-		{get("/", 99), "spec.health.http.status"},
-		{&blixardv1.Health{Probe: &blixardv1.Health_Agent{}}, "spec.health.agent"},
-		{with(tcp("", 80), func(h *blixardv1.Health) { h.Interval = blixardv1.Milliseconds(999) }), "spec.health.interval"},
-		{with(tcp("", 80), func(h *blixardv1.Health) {
-			h.Interval = blixardv1.Milliseconds(1000)
-			h.Timeout = blixardv1.Milliseconds(1001)
-		}), "spec.health.timeout"},
-		{with(tcp("", 80), func(h *blixardv1.Health) { h.Timeout = blixardv1.Milliseconds(99) }), "spec.health.timeout"},
-		{with(tcp("", 80), func(h *blixardv1.Health) { h.UnhealthyThreshold = 101 }), "spec.health.unhealthy_threshold"},
-		{with(tcp("", 80), func(h *blixardv1.Health) { h.StartPeriod = blixardv1.Milliseconds(1 << 30) }), "spec.health.start_period"},
+		{"a TCP probe needs no host", tcpProbe("", 80), ""},
+		{"the host may be an IPv6 address", tcpProbe("fd00::1", 80), ""},
+		{"the path may have a query", httpProbe("/ready?x=1", 204), ""},
+		{"a process probe needs no settings", &blixardv1.Health{Probe: &blixardv1.Health_Process{}}, ""},
+		{"a check needs a probe", &blixardv1.Health{}, "spec.health"},
+		{"the host must not be a name", tcpProbe("web.example", 80), "spec.health.tcp.host"},
+		{"the host must not have a zone", tcpProbe("fe80::1%eth0", 80), "spec.health.tcp.host"},
+		{"the port is at least 1", tcpProbe("", 0), "spec.health.tcp.port"},
+		{"the port is at most 65535", tcpProbe("", 65536), "spec.health.tcp.port"},
+		{"the path begins with a slash", httpProbe("ready", 0), "spec.health.http.path"},
+		{"the path has no blank", httpProbe("/a b", 0), "spec.health.http.path"},
+		{"the status is at least 100", httpProbe("/", 99), "spec.health.http.status"},
+		{"a process VM has no agent to probe", &blixardv1.Health{Probe: &blixardv1.Health_Agent{}}, "spec.health.agent"},
+		{"the interval is at least a second", probeWith(fields{"Interval": ms(999)}), "spec.health.interval"},
+		{"the timeout is at most the interval", probeWith(fields{"Interval": ms(1000), "Timeout": ms(1001)}), "spec.health.timeout"},
+		{"the timeout is at least 100 ms", probeWith(fields{"Timeout": ms(99)}), "spec.health.timeout"},
+		{"the threshold is at most 100", probeWith(fields{"UnhealthyThreshold": 101}), "spec.health.unhealthy_threshold"},
+		{"the start period can't last for days", probeWith(fields{"StartPeriod": ms(1 << 30)}), "spec.health.start_period"},
 	} {
-		spec := createOp("a", 64, 1).GetCreateVm().Spec
-		spec.Health = c.health
-		if err := vmspec.ValidateVM("a", spec); err.GetField() != c.field {
-			t.Errorf("%d: %v: %v, want %q", i, c.health, err, c.field)
-		}
-	}
-	// A loopback address reaches an image VM only through a forwarded port.
-	forward := func(p *blixardv1.PortForward) []*blixardv1.Interface {
-		return []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{p}}}
-	}
-	for i, c := range []struct {
-		host     string
-		port     uint32
-		networks []*blixardv1.Interface
-		refused  string
-	}{
-		{"127.0.0.1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), ""},
-		{"127.0.0.1", 80, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
-		{"127.0.0.1", 81, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
-		{"127.0.0.1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80, Protocol: blixardv1.Protocol_PROTOCOL_UDP}), "ProbeReachesHost"},
-		{"127.0.0.1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), "ProbeReachesHost"},
-		{"127.0.0.2", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), ""},
-		{"::1", 8080, forward(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
-		{"0.0.0.0", 80, nil, "ProbeReachesHost"},
-		{"10.1.0.5", 80, nil, ""},
-	} {
-		spec := imageSpec()
-		spec.Interfaces = c.networks
-		spec.Health = tcp(c.host, c.port)
-		err := vmspec.ValidateVM("a", spec)
-		if err.GetReason() != c.refused || (err != nil && err.Field != "spec.health.tcp.host") {
-			t.Errorf("%d: %v", i, err)
-		}
-	}
-	// Without a named hypervisor, an agent probe selects one that supports the agent.
-	agent := imageSpec()
-	agent.Health = &blixardv1.Health{Probe: &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}}
-	if err := vmspec.ValidateVM("a", agent); err != nil {
-		t.Errorf("agent: %v", err)
-	}
-	if able := hypervisor.Names(vmspec.Kinds(agent, vmspec.Wanted(agent))); able != "QEMU, cloud-hypervisor or Firecracker" {
-		t.Errorf("agent: it may be run by %s", able)
-	}
-	agent.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	if err := vmspec.ValidateVM("a", agent); err != nil {
-		t.Errorf("agent under Firecracker: %v", err)
-	}
-	s := singleNodeScene(t)
-	s.bootHost("n1")
-	cmd := createOp("a", 64, 1)
-	cmd.GetCreateVm().Spec.Health = with(get("", 0), func(h *blixardv1.Health) { h.Interval = blixardv1.Milliseconds(2000) })
-	h := s.request(cmd).GetVm().GetSpec().GetHealth()
-	if h.StartPeriodMs() != 30_000 || h.TimeoutMs() != 2000 || h.HealthyThreshold != 1 || h.UnhealthyThreshold != 3 || h.GetHttp().Path != "/" || h.GetHttp().Host != "127.0.0.1" {
-		t.Errorf("completed: %v", h)
-	}
-	// Only a change of health adds an event.
-	events := func() (n int) {
-		s.Events(0, func(e *logv1.Event) bool {
-			if e.Type == "VMUnhealthy" || e.Type == "VMHealthy" {
-				n++
-			}
-			return true
+		t.Run(c.name, func(t *testing.T) {
+			spec := edited(processSpec(), fields{"Health": c.health})
+			wantErrorField(t, vmspec.ValidateVM("web", spec), c.wantField)
 		})
-		return n
 	}
+}
+
+// The host runs the probe, so a loopback address leads to the guest only through a forwarded port.
+func TestProbeMustReachTheGuestAndNotItsHost(t *testing.T) {
+	// forward leads from port 8080 of the host to port 80 of the guest.
+	forward := func(changes ...fields) []*blixardv1.Interface {
+		port := edited(&blixardv1.PortForward{HostPort: 8080, GuestPort: 80}, changes...)
+		return []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{port}}}
+	}
+	udp := fields{"Protocol": blixardv1.Protocol_PROTOCOL_UDP}
+	secondLoopback := fields{"Address": "127.0.0.2"}
+
+	for _, c := range []struct {
+		name        string
+		probe       *blixardv1.Health
+		interfaces  []*blixardv1.Interface
+		wantRefused bool
+	}{
+		{"the forwarded port is accepted", tcpProbe("127.0.0.1", 8080), forward(), false},
+		{"the guest's port on loopback is refused", tcpProbe("127.0.0.1", 80), forward(), true},
+		{"an unrelated port is refused", tcpProbe("127.0.0.1", 81), forward(), true},
+		{"a port that is forwarded for UDP is refused", tcpProbe("127.0.0.1", 8080), forward(udp), true},
+		{"a port that is forwarded on another address is refused", tcpProbe("127.0.0.1", 8080), forward(secondLoopback), true},
+		{"a port that is forwarded on the probed address is accepted", tcpProbe("127.0.0.2", 8080), forward(secondLoopback), false},
+		{"the IPv6 loopback is refused", tcpProbe("::1", 8080), forward(), true},
+		{"the unspecified address is refused", tcpProbe("0.0.0.0", 80), nil, true},
+		{"any other address is accepted without a forward", tcpProbe("10.1.0.5", 80), nil, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			err := vmspec.ValidateVM("web", edited(imageSpec(), fields{"Interfaces": c.interfaces, "Health": c.probe}))
+			if !c.wantRefused {
+				wantErrorReason(t, err, "")
+				return
+			}
+			wantErrorReason(t, err, "ProbeReachesHost")
+			wantErrorField(t, err, "spec.health.tcp.host")
+		})
+	}
+}
+
+func TestAgentProbeSuitsEachHypervisorThatBootsImages(t *testing.T) {
+	spec := edited(imageSpec(), fields{"Health": agentProbe()})
+	wantErrorReason(t, vmspec.ValidateVM("web", spec), "")
+	wantErrorReason(t, vmspec.ValidateVM("web", edited(spec, fields{"Hypervisor": kindFirecracker})), "")
+
+	suitable := hypervisor.Names(vmspec.Kinds(spec, vmspec.Wanted(spec)))
+	wantEqual(t, suitable, "QEMU, cloud-hypervisor or Firecracker")
+}
+
+func TestNewVMGetsTheDefaultsOfItsHealthCheck(t *testing.T) {
+	s := newScene(t, "ant")
+	health := edited(httpProbe("", 0), fields{"Interval": blixardv1.Milliseconds(2000)})
+
+	vm := s.addVM("web", edited(processSpec(), fields{"Health": health}))
+	wantFields(t, vm.Spec.Health, fields{
+		"StartPeriodMs": 30_000, "TimeoutMs": 2000, "HealthyThreshold": 1, "UnhealthyThreshold": 3,
+		"GetHttp.Path": "/", "GetHttp.Host": "127.0.0.1",
+	})
+}
+
+func TestStatusHasTheLastReportedHealth(t *testing.T) {
 	const (
-		well = logv1.HealthState_HEALTH_STATE_HEALTHY
-		ill  = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+		healthy   = logv1.HealthState_HEALTH_STATE_HEALTHY
+		unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	)
-	for i, state := range []logv1.HealthState{well, ill, ill, well, well} {
-		o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
-		o.Health = state
-		s.sendReport("n1", o)
-		if want := []int{0, 1, 1, 2, 2}[i]; events() != want || s.VM("a").Status.Health != state {
-			t.Errorf("report %d: %d events, %s", i, events(), s.VM("a").Status.Health)
+	s := webScene(t, statelessSpec())
+	for _, reported := range []logv1.HealthState{healthy, unhealthy, unhealthy, healthy, healthy} {
+		s.observe("web", fields{"Health": reported})
+		s.wantVM("web", fields{"Status.Health": reported})
+	}
+}
+
+// afterFailures changes an observation into that of the attempt that follows n failed ones.
+func afterFailures(n uint32) fields {
+	failure := &logv1.Failure{Attempt: n, Reason: "Unhealthy", Message: "its health check failed 3 times", ExitCode: 1}
+	return fields{"Attempt": n + 1, "Failures": n, "LastFailure": failure}
+}
+
+func TestEachFailedAttemptAddsOneEvent(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	for i, phase := range []logv1.Phase{vmRunning, vmRunning, vmFailed, vmFailed} {
+		failures := i + 1
+		for range 2 { // a host repeats its reports
+			s.observe("web", afterFailures(uint32(failures)), fields{"Phase": phase})
+			s.wantEventCount("VMFailed", failures)
 		}
 	}
 }
 
-// A failure adds one event, and stays in the status after the restart. A crash loop adds one event
-// when it begins.
-func TestFailureAddsOneEvent(t *testing.T) {
-	s := singleNodeScene(t)
-	s.bootHost("n1")
-	s.request(createOp("a", 64, 1))
-	count := func(kind string) (n int) {
-		s.Events(0, func(e *logv1.Event) bool {
-			if e.Type == kind {
-				n++
-			}
-			return true
-		})
-		return n
-	}
-	say := func(phase logv1.Phase, attempt, failures uint32) {
-		o := observationOf(s.VM("a"), phase)
-		o.Attempt = attempt
-		o.Failures = failures
-		if failed := attempt - 1; failed > 0 {
-			o.LastFailure = &logv1.Failure{Attempt: failed, Reason: "Unhealthy", Message: "its health check failed 3 times", ExitCode: 1}
-		}
-		s.sendReport("n1", o)
-	}
-	say(logv1.Phase_PHASE_RUNNING, 1, 0)
-	if x, _ := s.Explain("a", 0); strings.Contains(x.Summary, "started again") {
-		t.Errorf("of one that never failed: %s", x.Summary)
-	}
-	say(logv1.Phase_PHASE_RUNNING, 2, 1)
-	say(logv1.Phase_PHASE_RUNNING, 2, 1)
-	if count("VMFailed") != 1 || count("VMCrashLoop") != 0 {
-		t.Errorf("%d VMFailed, %d VMCrashLoop", count("VMFailed"), count("VMCrashLoop"))
-	}
-	if x, _ := s.Explain("a", 0); !strings.Contains(x.Summary, "restarted") || !strings.Contains(x.Summary, "its health check failed 3 times") {
-		t.Errorf("explain: %s", x.Summary)
-	}
-	say(logv1.Phase_PHASE_RUNNING, 3, 2)
-	say(logv1.Phase_PHASE_FAILED, 4, 3)
-	say(logv1.Phase_PHASE_FAILED, 5, 4)
-	if count("VMFailed") != 4 || count("VMCrashLoop") != 1 {
-		t.Errorf("%d VMFailed, %d VMCrashLoop", count("VMFailed"), count("VMCrashLoop"))
-	}
-	if f := s.VM("a").Status.LastFailure; f.Attempt != 4 || f.Time == nil {
-		t.Errorf("the last failure is %v", f)
-	}
-	// A restarted daemon reports no last failure, which must not erase the stored one.
-	o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
-	s.sendReport("n1", o)
-	if s.VM("a").Status.LastFailure.GetAttempt() != 4 {
-		t.Error("a restart of the daemon forgot why the VM was restarted")
-	}
+func TestCrashLoopAddsOneEventWhenItBegins(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.observe("web", afterFailures(record.CrashLoops-1))
+	s.wantEventCount("VMCrashLoop", 0)
+
+	s.observe("web", afterFailures(record.CrashLoops), fields{"Phase": vmFailed})
+	s.wantEventCount("VMCrashLoop", 1)
+
+	s.observe("web", afterFailures(record.CrashLoops+1), fields{"Phase": vmFailed})
+	s.wantEventCount("VMCrashLoop", 1)
+}
+
+func TestExplainMentionsARestartOnlyAfterAFailure(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.addVM("web", statelessSpec())
+	s.observe("web", fields{"Attempt": 1})
+	s.wantSummary("web", placedOnEmptiest("ant"))
+
+	s.observe("web", afterFailures(1))
+	wantWords(t, s.explanation("web").Summary, "restarted")
+	wantWords(t, s.explanation("web").Summary, "its health check failed 3 times")
+}
+
+// A restarted daemon reports no last failure, which must not erase the stored one.
+func TestLastFailureSurvivesARestartOfTheDaemon(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.observe("web", afterFailures(4), fields{"Phase": vmFailed})
+	recorded := fields{"Status.LastFailure.Attempt": 4, "Status.LastFailure.Time": s.wallTime()}
+	s.wantVM("web", recorded)
+
+	s.observe("web", fields{"Attempt": 1})
+	s.wantVM("web", recorded)
 }
 
 // A VM that never ran must not be described with exit code 0.

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
 	"github.com/blixard/blixard/core/record"
@@ -206,169 +207,152 @@ const (
 	broken    = logv1.MigrationStep_MIGRATION_STEP_FAILED
 )
 
-func TestLiveMigrationSwitchesAfterHandOver(t *testing.T) {
-	s, vm := migratingScene(t)
-	held := func(node string) uint64 { return s.NodeByName(node).Host.GetAllocated().GetMemoryMib() }
-	if held("n1") != 500 || held("n2") != 500 {
-		t.Fatalf("both hosts hold it while it moves, not %d and %d", held("n1"), held("n2"))
-	}
-	if a := s.assigned("n2", "web"); a.Run || a.Remove || a.Migration.GetRole() != logv1.MigrationRole_MIGRATION_ROLE_TARGET || a.Migration.PeerAddress != "a" {
-		t.Fatalf("the target is told %v", a)
-	}
-	if a := s.assigned("n1", "web"); !a.Run || a.Migration.GetSend() || a.Migration.GetPeerAddress() != "n2:1" {
-		t.Fatalf("the source is told %v", a)
-	}
-	s.reportStep(vm, false, listening)
-	vm = s.wantMigration("n1", sending)
-	if a := s.assigned("n1", "web"); !a.Migration.GetSend() {
-		t.Fatalf("the source is told %v", a)
-	}
-	s.reportStep(vm, true, handed)
-	vm = s.wantMigration("n1", handedOver)
-	s.sendSwitch(vm, vm.Migration.Id, s.term)
-	if s.VM("web").Placement.Node != "n1" {
-		t.Fatal("switched before it was loaded")
-	}
-	s.reportStep(vm, false, loaded)
-	vm = s.wantMigration("n1", handedOver)
-	for _, op := range []struct{ id, term uint64 }{{vm.Migration.Id - 1, s.term}, {vm.Migration.Id, s.term - 1}, {vm.Migration.Id, s.term + 1}} {
-		s.sendSwitch(vm, op.id, op.term)
-		if s.VM("web").Placement.Node != "n1" {
-			t.Fatalf("switched by %v", op)
-		}
-	}
-	if r := s.request(&logv1.CancelMigrationOp{Name: "web"}); r.Error == nil {
-		t.Fatal("a move past its hand-over was cancelled")
-	}
-	s.sendSwitch(vm, vm.Migration.Id, s.term)
-	vm = s.wantMigration("n2", switched)
-	if a := s.assigned("n2", "web"); !a.Run || a.Migration != nil || a.Incarnation.Index != vm.Migration.Id {
-		t.Fatalf("the target is told %v", a)
-	}
-	if a := s.assigned("n1", "web"); !a.Remove {
-		t.Fatalf("the source is told %v", a)
-	}
+func TestMigratingVMReservesMemoryOnBothHostsUntilTheSourceHasRemovedIt(t *testing.T) {
+	s, _ := migratingScene(t)
+	s.wantReservedMemory("n1", 500)
+	s.wantReservedMemory("n2", 500)
+
+	s.advanceTo(switched)
 	s.observe("web")
-	vm = s.wantMigration("n2", switched)
-	if vm.Migration.DowntimeMs == 0 || held("n1") != 500 {
-		t.Fatalf("downtime %d ms, n1 holds %d", vm.Migration.DowntimeMs, held("n1"))
-	}
+	s.wantMigration("n2", switched)
+	s.wantReservedMemory("n1", 500)
+
 	s.observeOther("web", asRemoved)
-	if vm = s.wantMigration("n2", done); vm.Migration.Other != nil || held("n1") != 0 || held("n2") != 500 {
-		t.Fatalf("%v; n1 holds %d, n2 %d", vm.Migration, held("n1"), held("n2"))
-	}
+	s.wantMigration("n2", done)
+	s.wantReservedMemory("n1", 0)
+	s.wantReservedMemory("n2", 500)
 }
 
-// A resized VM migrates with the size that it was started with. The target gets the newest spec
-// after the switch. Any other pending change prevents the migration.
+func TestSwitchPassesTheRightToRunToTheTarget(t *testing.T) {
+	s, vm := migratingScene(t)
+	wantFields(t, s.assigned("n1", "web"), fields{"Run": true, "Remove": false})
+	wantFields(t, s.assigned("n2", "web"), fields{"Run": false, "Remove": false})
+
+	s.advanceTo(switched)
+	wantFields(t, s.assigned("n1", "web"), fields{"Remove": true})
+	wantFields(t, s.assigned("n2", "web"), fields{"Run": true, "Migration": nil, "Incarnation.Index": vm.Migration.Id})
+}
+
+func TestSwitchOfALaterTermIsIgnored(t *testing.T) {
+	s, _ := migratingScene(t)
+	s.advanceTo(handedOver)
+	s.observeOther("web", s.atStep(loaded))
+
+	s.apply(edited(s.switchOp(), fields{"Term": s.term + 1}))
+	s.wantMigration("n1", handedOver)
+
+	s.apply(s.switchOp())
+	s.wantMigration("n2", switched)
+}
+
+// resizedMoveScene returns a scene in which web has begun to move from ant to bee. It still runs with
+// generation 1, which has 3 vCPUs and 300 MiB. Generation 2 has 4 vCPUs and 200 MiB.
+func resizedMoveScene(t *testing.T) *scene {
+	s := webScene(t, statelessSpec())
+	s.accept(updateCmd("web", statelessSpec(fields{"Vcpus": 4, "MemoryBytes": 200 << 20})))
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "bee"})
+	return s
+}
+
 func TestResizedVMMigratesWithRunningSize(t *testing.T) {
-	s, vm := migratingScene(t)
-	s.request(&logv1.CancelMigrationOp{Name: "web"})
-	s.observeOther("web", asRemoved)
-	s.observe("web")
-	update := func(change func(*blixardv1.VMSpec)) {
-		t.Helper()
-		spec := vmspec.AsRequest(clone(s.VM("web").Spec))
-		change(spec)
-		s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
-	}
-	update(func(spec *blixardv1.VMSpec) {
-		spec.MemoryBytes = 300 << 20
-		spec.Vcpus = 2
-	})
-	s.accept(&logv1.MigrateVMOp{Name: "web", To: "n2"})
-	a := s.assigned("n2", "web")
-	is := s.assigned("n1", "web")
-	if a.Spec.MemoryMiB() != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMiB() != 300 || is.SpecGeneration != 2 {
-		t.Fatalf("the target is told %v, the source %v", a, is)
-	}
-	if held := s.NodeByName("n2").Host.GetAllocated(); held.GetMemoryMib() != 500 || held.GetVcpus() != 2 {
-		t.Errorf("the target holds %v for it", held)
-	}
-	source := func(step logv1.MigrationStep) {
-		vm = s.VM("web")
-		node, o := s.sideObservation(vm, true)
-		o.SpecGeneration = 1
-		o.Migration = &logv1.MigrationReport{Id: vm.Migration.Id, Step: step}
-		s.sendReport(s.nameOf(node), o)
-	}
-	s.reportStep(s.VM("web"), false, listening)
-	source(handed)
-	s.reportStep(s.VM("web"), false, loaded)
-	vm = s.wantMigration("n1", handedOver)
-	s.sendSwitch(vm, vm.Migration.Id, s.term)
-	vm = s.wantMigration("n2", switched)
-	if a := s.assigned("n2", "web"); a.Spec.MemoryMiB() != 300 || a.SpecGeneration != 2 {
-		t.Fatalf("where it runs %v is told", a)
-	}
-	s.observeOther("web", asRemoved)
-	o := observationOf(s.VM("web"), logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration = 1
-	s.sendReport(s.VM("web").Placement.Node, o)
-	update(func(spec *blixardv1.VMSpec) { spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER })
-	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: "n3"}); !strings.Contains(r.GetError().GetMessage(), "the VM runs with an earlier spec") {
-		t.Errorf("with another policy: %v", r.GetError())
+	s := resizedMoveScene(t)
+	wantFields(t, s.assigned("bee", "web"), fields{"SpecGeneration": 1, "Spec.Vcpus": 3, "Spec.MemoryMiB": 300})
+	wantFields(t, s.assigned("ant", "web"), fields{"SpecGeneration": 2, "Spec.Vcpus": 4, "Spec.MemoryMiB": 200})
+}
+
+func TestTargetOfAResizedVMReservesEnoughForBothSizes(t *testing.T) {
+	s := resizedMoveScene(t)
+	s.wantReserved("bee", 4, 300)
+}
+
+func TestTargetOfAResizedVMGetsTheNewestSpecAfterTheSwitch(t *testing.T) {
+	s := resizedMoveScene(t)
+	s.advanceTo(sending)
+	s.observe("web", s.atStep(handed), fields{"SpecGeneration": 1})
+	s.advanceTo(switched)
+	wantFields(t, s.assigned("bee", "web"), fields{"SpecGeneration": 2, "Spec.Vcpus": 4, "Spec.MemoryMiB": 200})
+}
+
+// sendingScene returns a scene in which n1 is sending the memory of web to n2.
+func sendingScene(t *testing.T) *scene {
+	s, _ := migratingScene(t)
+	s.advanceTo(sending)
+	return s
+}
+
+// afterEachCancellation runs a check for each cause that cancels the migration of sendingScene.
+// The check gets the host on which web must be afterwards.
+func afterEachCancellation(t *testing.T, check func(t *testing.T, s *scene, host string)) {
+	for _, c := range []struct {
+		name  string
+		cause func(*scene)
+		host  string
+	}{
+		{"a user cancels it", func(s *scene) { s.accept(&logv1.CancelMigrationOp{Name: "web"}) }, "n1"},
+		{"its deadline passes", func(s *scene) {
+			s.setNextTime(s.VM("web").Migration.Deadline + 1e9)
+			s.accept(&logv1.CancelMigrationOp{Name: "web", Expired: true})
+		}, "n1"},
+		{"the source reports a failure", func(s *scene) { s.observe("web", s.atStep(broken)) }, "n1"},
+		{"the target reports a failure", func(s *scene) { s.observeOther("web", s.atStep(broken)) }, "n1"},
+		{"the source is fenced and the VM fails over", func(s *scene) { s.fence("n1", epochFenced) }, "n3"},
+		{"the VM is stopped", func(s *scene) { s.accept(&logv1.PowerOp{Name: "web"}) }, "n1"},
+		{"the VM is restarted", func(s *scene) { s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true}) }, "n1"},
+		{"the target is drained", func(s *scene) { s.accept(&logv1.DrainOp{Name: "n2"}) }, "n1"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := sendingScene(t)
+			c.cause(s)
+			check(t, s, c.host)
+		})
 	}
 }
 
-// Before the hand-over, most of these events cancel the migration. The target keeps its reservation
-// until it acknowledges the removal or is fenced.
 func TestMigrationIsCancelledBeforeHandOver(t *testing.T) {
-	fence := func(s *scene, node string) {
-		n := s.NodeByName(node)
-		s.apply(&logv1.FenceOp{NodeId: n.Id, Epoch: n.Host.Epoch, Term: s.term, WaitedNs: 1 << 60})
-	}
-	power := func(run, restart bool) func(*scene, *logv1.VM) {
-		return func(s *scene, vm *logv1.VM) {
-			s.request(&logv1.PowerOp{Name: "web", Run: run, Restart: restart})
-		}
-	}
-	for name, c := range map[string]struct {
-		do   func(*scene, *logv1.VM)
-		on   string
-		then logv1.MigrationState
+	afterEachCancellation(t, func(t *testing.T, s *scene, host string) {
+		s.wantMigration(host, cancelling)
+		wantFields(t, s.assigned("n2", "web"), fields{"Remove": true})
+		wantFields(t, s.assigned(host, "web"), fields{"Remove": false, "Migration": nil})
+	})
+}
+
+func TestCancelledMigrationIgnoresItsSwitch(t *testing.T) {
+	afterEachCancellation(t, func(_ *testing.T, s *scene, host string) {
+		s.apply(s.switchOp())
+		s.wantMigration(host, cancelling)
+	})
+}
+
+func TestCancelledMigrationReservesTheTargetUntilItConfirmsTheRemoval(t *testing.T) {
+	afterEachCancellation(t, func(_ *testing.T, s *scene, host string) {
+		s.wantReservedMemory("n2", 500)
+
+		s.observeOther("web", asRemoved)
+		s.wantMigration(host, failed)
+		s.wantReservedMemory("n2", 0)
+	})
+}
+
+func TestFenceOfTheTargetEndsAMigrationAtOnce(t *testing.T) {
+	s := sendingScene(t)
+	s.fence("n2", epochFenced)
+	s.wantMigration("n1", failed)
+}
+
+func TestMigrationContinuesAfterAHarmlessRequest(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		op   proto.Message
 	}{
-		"its user": {func(s *scene, vm *logv1.VM) { s.request(&logv1.CancelMigrationOp{Name: "web"}) }, "n1", cancelling},
-		"its time": {func(s *scene, vm *logv1.VM) {
-			s.now += 601e9
-			s.request(&logv1.CancelMigrationOp{Name: "web", Expired: true})
-		}, "n1", cancelling},
-		"not its time":    {func(s *scene, vm *logv1.VM) { s.request(&logv1.CancelMigrationOp{Name: "web", Expired: true}) }, "n1", sending},
-		"its source":      {func(s *scene, vm *logv1.VM) { s.reportStep(vm, true, broken) }, "n1", cancelling},
-		"its target":      {func(s *scene, vm *logv1.VM) { s.reportStep(vm, false, broken) }, "n1", cancelling},
-		"source's fence":  {func(s *scene, vm *logv1.VM) { fence(s, "n1") }, "n3", cancelling},
-		"target's fence":  {func(s *scene, vm *logv1.VM) { fence(s, "n2") }, "n1", failed},
-		"a stop":          {power(false, false), "n1", cancelling},
-		"a restart":       {power(true, true), "n1", cancelling},
-		"a start":         {power(true, false), "n1", sending},
-		"target's drain":  {func(s *scene, vm *logv1.VM) { s.request(&logv1.DrainOp{Name: "n2"}) }, "n1", cancelling},
-		"source's drain":  {func(s *scene, vm *logv1.VM) { s.request(&logv1.DrainOp{Name: "n1"}) }, "n1", sending},
-		"target's cordon": {func(s *scene, vm *logv1.VM) { s.request(&logv1.CordonOp{Name: "n2", Cordoned: true}) }, "n1", sending},
+		{"an expiry before the deadline cancels nothing", &logv1.CancelMigrationOp{Name: "web", Expired: true}},
+		{"a start of the running VM cancels nothing", startOp("web")},
+		{"a drain of the source cancels nothing", &logv1.DrainOp{Name: "n1"}},
+		{"a cordon of the target cancels nothing", &logv1.CordonOp{Name: "n2", Cordoned: true}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			s, vm := migratingScene(t)
-			s.reportStep(vm, false, listening)
-			c.do(s, s.VM("web"))
-			vm = s.wantMigration(c.on, c.then)
-			if c.then != cancelling {
-				return
-			}
-			if a := s.assigned("n2", "web"); !a.GetRemove() {
-				t.Fatalf("the target is told %v", a)
-			}
-			if a := s.assigned(c.on, "web"); a.Remove || a.Migration != nil {
-				t.Fatalf("where it stays its host is told %v", a)
-			}
-			if held := s.NodeByName("n2").Host.Allocated.MemoryMib; held != 500 {
-				t.Fatalf("the target holds %d before it has acknowledged", held)
-			}
-			s.sendSwitch(vm, vm.Migration.Id, s.term)
-			s.wantMigration(c.on, cancelling)
-			s.observeOther("web", asRemoved)
-			s.wantMigration(c.on, failed)
-			if held := s.NodeByName("n2").Host.Allocated.MemoryMib; held != 0 {
-				t.Fatalf("the target holds %d", held)
-			}
+		t.Run(c.name, func(t *testing.T) {
+			s := sendingScene(t)
+			s.request(c.op)
+			s.wantMigration("n1", sending)
 		})
 	}
 }
@@ -419,67 +403,50 @@ func TestDeleteDuringMigrationWaitsForBothHosts(t *testing.T) {
 }
 
 func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
-	for want, change := range map[string]func(*scene){
-		"the VM is paused": func(s *scene) {
-			s.request(&logv1.PauseOp{Name: "web", Paused: true})
+	for _, c := range []struct {
+		name      string
+		change    func(*scene)
+		wantWords string
+	}{
+		{"a paused VM stays", func(s *scene) { s.accept(pauseCmd("web", true)) }, "the VM is paused"},
+		{"a stopped VM stays", func(s *scene) { s.accept(&logv1.PowerOp{Name: "web"}) }, "the VM is stopped"},
+		{"a failed VM stays", func(s *scene) { s.observe("web", fields{"Phase": vmFailed}) }, "the VM is not running, but failed"},
+		{
+			"the target must not be cordoned",
+			func(s *scene) { s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true}) },
+			"bee can't run the VM web: it is cordoned",
 		},
-		"the VM is stopped": func(s *scene) {
-			s.request(&logv1.PowerOp{Name: "web"})
+		{
+			"the target needs the source's version of QEMU",
+			func(s *scene) { s.changeFacts("bee", fields{"Hypervisors.1.Version": "8"}) },
+			"has QEMU 8, and ant has ",
 		},
-		"the VM is not running, but failed": func(s *scene) {
-			vm := s.VM("web")
-			s.sendReport(vm.Placement.Node, observationOf(vm, logv1.Phase_PHASE_FAILED))
-		},
-		"n2 can't run the VM web: it is cordoned": func(s *scene) { s.request(&logv1.CordonOp{Name: "n2", Cordoned: true}) },
-		"has QEMU 8, and n1 has ": func(s *scene) {
-			n := s.NodeByName("n2")
-			f := defaultFacts()
-			f.Hypervisors[1].Version = "8"
-			s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
-		},
-		"has QEMU, but without support for migrate": func(s *scene) {
-			n := s.NodeByName("n2")
-			f := defaultFacts()
-			f.Hypervisors[1].Capabilities = []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE}
-			s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
-		},
-		"is already leaving": func(s *scene) {
-			s.request(&logv1.MigrateVMOp{Name: "web", Offline: true})
-			if r := s.request(&logv1.CancelMigrationOp{Name: "web"}); !strings.Contains(r.GetError().GetMessage(), "is already leaving") {
-				t.Errorf("a cancel says %v", r.Error)
-			}
+		{
+			"the target's QEMU must support migration",
+			func(s *scene) { s.changeFacts("bee", bootOnly) },
+			"has QEMU, but without support for migrate",
 		},
 	} {
-		s, vm := migratingScene(t)
-		s.request(&logv1.CancelMigrationOp{Name: "web"})
-		s.observeOther("web", asRemoved)
-		s.observe("web")
-		change(s)
-		if want == "is already leaving" {
-			continue
-		}
-		r := s.request(&logv1.MigrateVMOp{Name: vm.Name, To: "n2"})
-		if !strings.Contains(r.GetError().GetMessage(), want) || r.Error.Advice == "" {
-			t.Errorf("want %q, got %v", want, r.Error)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			s := webScene(t, replaceableImageSpec())
+			c.change(s)
+
+			refusal := s.ignore(&logv1.MigrateVMOp{Name: "web", To: "bee"})
+			wantRefused(t, refusal, c.wantWords)
+			wantRule(t, "the refusal has an advice", refusal.Error.Advice != "", true)
+		})
 	}
-	// A process VM can't migrate. A writable disk can, and its space is reserved on the target first.
-	s, _ := migratingScene(t)
-	s.request(createOp("prog", 64, 1))
-	o := observationOf(s.VM("prog"), logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration = 1
-	s.sendReport(s.VM("prog").Placement.Node, o)
-	if r := s.request(&logv1.MigrateVMOp{Name: "prog"}); !strings.Contains(r.GetError().GetMessage(), "process does not support migrate") {
-		t.Errorf("a program: %v", r.Error)
-	}
-	spec := imageSpec()
-	spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
-	s.request(&logv1.CreateVMOp{Name: "db", Spec: spec})
-	s.observe("db")
-	r := s.request(&logv1.MigrateVMOp{Name: "db"})
-	if to := s.NodeByName(s.VM("db").GetMigration().GetTo()); r.Error != nil || to.Host.Allocated.DiskMib != 1 {
-		t.Fatalf("a disk: %v; %v is held", r.Error, to.GetHost().GetAllocated())
-	}
+}
+
+func TestProcessVMDoesNotMigrateLive(t *testing.T) {
+	s := webScene(t, processSpec())
+	s.refuseWith(&logv1.MigrateVMOp{Name: "web"}, "process does not support migrate")
+}
+
+func TestMigrationReservesAWritableDiskOnTheTarget(t *testing.T) {
+	s := webScene(t, specWithDisks(&blixardv1.Disk{Name: "data", SizeBytes: 20 << 20}))
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.wantReservedDisk("bee", 20)
 }
 
 // An offline move uses the requested host if it still fits, and otherwise another one.

@@ -40,78 +40,108 @@ func (s *scene) advanceToSwitch() {
 	}
 }
 
-// A volume changes its host at the switch. The source keeps its copy until the target confirms the
-// volume, and reserves the space until the copy is gone.
-func TestVolumeMovesWithVM(t *testing.T) {
-	s, from := volumesScene(t, "data")
-	uid := s.Volume("data").Uid
-	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	to := s.VM("web").Migration.Other
-	if s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
-		t.Fatalf("its room is %d MiB here and %d there", s.reservedMiB(from.Name), s.reservedMiB(to.Node))
-	}
-	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200}, "is moving to another host")
-	if _, list := s.DesiredVolumes(to.NodeId); len(list) != 1 || !list[0].Arriving || list[0].CopyId != s.VM("web").Migration.Id || list[0].Remove {
-		t.Fatalf("the target is told %v", list)
-	}
-	if _, list := s.DesiredVolumes(from.Id); len(list) != 1 || list[0].Arriving || list[0].Remove {
-		t.Fatalf("the source is told %v", list)
-	}
-	s.reportInventory(to.Node, 2)
-	if v := s.Volume("data"); v.NodeId != from.Id || len(s.Node(to.NodeId).Host.OrphanVolumes) > 0 {
-		t.Fatalf("%v; orphans %v", v, s.Node(to.NodeId).Host.OrphanVolumes)
-	}
+// sendInventoryAt reports the files of a host that has applied its desired state up to a revision.
+func (s *scene) sendInventoryAt(host string, revision uint64, list ...*logv1.VolumeReport) {
+	s.sendInventory(host, &logv1.VolumeInventory{Revision: revision, Sequence: s.node(host).Host.VolumeSequence + 1, Volumes: list})
+}
 
-	// The migration is cancelled.
-	s.accept(&logv1.CancelMigrationOp{Name: "web"})
-	s.observeOther("web", asRemoved)
-	_, list := s.DesiredVolumes(to.NodeId)
-	if len(list) != 1 || !list[0].Arriving || !list[0].Remove || s.reservedMiB(to.Node) != 100 {
-		t.Fatalf("the target is told %v, and its room is %d MiB", list, s.reservedMiB(to.Node))
+// wantOnlyDesired checks the one volume in the desired state of a host.
+func (s *scene) wantOnlyDesired(host string, want fields) {
+	s.t.Helper()
+	_, list := s.DesiredVolumes(s.id(host))
+	if len(list) != 1 {
+		s.t.Fatalf("%s has the desired volumes %v, want one with %v", host, list, want)
 	}
-	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: to.Node}); !strings.Contains(r.GetError().GetMessage(), "has not yet deleted its old copy") {
-		t.Fatalf("it goes again where something of it is: %v", r.Error)
-	}
-	early := s.Volume("data").DesiredRevision - 1
-	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: early, Sequence: 3}) // an inventory from before the removal request
-	if s.reservedMiB(to.Node) != 100 {
-		t.Fatal("what was said before it was requested counts")
-	}
-	s.reportInventory(to.Node, 4)
-	if v := s.Volume("data"); len(v.Copies) > 0 || s.reservedMiB(to.Node) != 0 || s.reservedMiB(from.Name) != 100 {
-		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
-	}
+	wantFields(s.t, list[0], want)
+}
 
-	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	to = s.VM("web").Migration.Other
+func TestVolumeChangesItsHostAtTheSwitch(t *testing.T) {
+	s := movingVolumeScene(t, "data")
+	move := s.VM("web").Migration.Id
+	s.wantOnlyDesired("ant", fields{"Arriving": false, "Remove": false})
+	s.reconcileVolumes("bee")
+	wantFields(t, s.Volume("data"), fields{"NodeId": s.id("ant")})
+
+	s.advanceToSwitch()
+	wantFields(t, s.Volume("data"), fields{"NodeId": s.id("bee"), "CopyId": move})
+	wantFields(t, s.assigned("bee", "web").Volumes[0].Volume, fields{"Arriving": false, "Created": true, "CopyId": move})
+}
+
+func TestMovedVolumeReservesSpaceOnBothHostsUntilTheOldCopyIsGone(t *testing.T) {
+	s := movingVolumeScene(t, "data")
+	s.wantReservedDisk("ant", 30)
+	s.wantReservedDisk("bee", 30)
+
+	s.advanceToSwitch()
+	s.reconcileVolumes("bee")
+	s.wantReservedDisk("ant", 30)
+	s.wantReservedDisk("bee", 30)
+
+	s.reconcileVolumes("ant")
+	wantList(t, s.Volume("data").Copies)
+	s.wantReservedDisk("ant", 0)
+	s.wantReservedDisk("bee", 30)
+}
+
+func TestArrivingCopyIsNoOrphan(t *testing.T) {
+	s := movingVolumeScene(t, "data")
+	s.reconcileVolumes("bee")
+	wantList(t, s.node("bee").Host.OrphanVolumes)
+}
+
+func TestCopyOnTheSourceIsNoOrphanAfterTheSwitch(t *testing.T) {
+	s := movingVolumeScene(t, "data")
 	s.advanceToSwitch()
 	v := s.Volume("data")
-	if v.NodeId != to.NodeId || v.CopyId != s.VM("web").Migration.Id || s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
-		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
-	}
-	if a := s.volumeConfigs(s.VM("web"), to.NodeId, nil); a[0].Volume.Arriving || a[0].Volume.CopyId != v.CopyId || !a[0].Volume.Created {
-		t.Fatalf("the target is told %v", a)
-	}
-	// A stale inventory changes nothing, and the source's copy is not an orphan.
-	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: v.DesiredRevision - 1, Sequence: 5})
-	s.sendInventory(from.Name, &logv1.VolumeInventory{Revision: v.DesiredRevision, Sequence: 5, Volumes: []*logv1.VolumeReport{{Uid: uid, Name: "data", Format: v.Spec.Format, SizeMib: 100}}})
-	_, list = s.DesiredVolumes(from.Id)
-	if v := s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || len(v.Copies) != 1 || v.Copies[0].IsRemoving() || len(list) > 0 || len(s.Node(from.Id).Host.OrphanVolumes) > 0 {
-		t.Fatalf("%v; the source is told %v", v, list)
-	}
-	s.refuseWith(&logv1.RemoveNodeOp{Name: from.Name}, "still has VMs (1)")
+
+	s.sendInventoryAt("ant", v.DesiredRevision, &logv1.VolumeReport{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 30})
+	wantList(t, s.node("ant").Host.OrphanVolumes)
+	wantFields(t, s.Volume("data"), fields{"Status.Phase": volumeReady, "Copies": v.Copies, "Copies.0.IsRemoving": false})
+}
+
+// cancelledVolumeMoveScene returns a scene in which bee has ended its part of a cancelled move, but
+// still has its copy of the volume data.
+func cancelledVolumeMoveScene(t *testing.T) *scene {
+	s := movingVolumeScene(t, "data")
+	s.reconcileVolumes("bee")
+	s.accept(&logv1.CancelMigrationOp{Name: "web"})
+	s.observeOther("web", asRemoved)
+	return s
+}
+
+func TestCancelledMoveReservesSpaceUntilTheTargetHasDeletedItsCopy(t *testing.T) {
+	s := cancelledVolumeMoveScene(t)
+	s.wantOnlyDesired("bee", fields{"Arriving": true, "Remove": true})
+	s.wantReservedDisk("bee", 30)
+
+	// An inventory from before the request proves nothing, although it lacks the copy.
+	s.sendInventoryAt("bee", s.Volume("data").DesiredRevision-1)
+	s.wantReservedDisk("bee", 30)
+
+	s.reconcileVolumes("bee")
+	wantList(t, s.Volume("data").Copies)
+	s.wantReservedDisk("bee", 0)
+	s.wantReservedDisk("ant", 30)
+}
+
+func TestVMDoesNotMoveToAHostWithAnOldCopyOfItsVolume(t *testing.T) {
+	s := cancelledVolumeMoveScene(t)
+	move := &logv1.MigrateVMOp{Name: "web", To: "bee"}
+	s.refuseWith(move, "has not yet deleted its old copy")
+
+	s.reconcileVolumes("bee")
+	s.accept(move)
+	s.advanceToSwitch()
+}
+
+func TestSourceOfAMoveIsNotRemovedWhileItHasTheVMOrACopy(t *testing.T) {
+	s := movingVolumeScene(t, "data")
+	s.advanceToSwitch()
+	s.refuseWith(&logv1.RemoveNodeOp{Name: "ant"}, "still has VMs (1)")
+
 	s.observe("web")
 	s.observeOther("web", asRemoved)
-	s.refuseWith(&logv1.RemoveNodeOp{Name: from.Name}, "has not yet deleted its old copies")
-	s.reportInventory(to.Node, 6)
-	if _, list = s.DesiredVolumes(from.Id); len(list) != 1 || !list[0].Remove || list[0].Arriving || list[0].CopyId != 0 {
-		t.Fatalf("the source is told %v", list)
-	}
-	s.reportInventory(from.Name, 6)
-	if v := s.Volume("data"); len(v.Copies) > 0 || s.reservedMiB(from.Name) != 0 || s.reservedMiB(to.Node) != 100 {
-		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
-	}
-	s.accept(&logv1.MigrateVMOp{Name: "web", To: from.Name})
+	s.refuseWith(&logv1.RemoveNodeOp{Name: "ant"}, "has not yet deleted its old copies")
 }
 
 // If the target is lost before it confirms the volume, the source's copy stays until the volume is
@@ -155,32 +185,51 @@ func TestUnmovableVolumePreventsMigration(t *testing.T) {
 	s.refuseWith(&logv1.MigrateVMOp{Name: "web"}, "of free disk space")
 }
 
-// A drain plans and starts a live migration for a VM with volumes. stop_local stops the VM only if
-// it can't migrate.
-func TestDrainMigratesVolume(t *testing.T) {
+// wantOnlyStep checks the plan of a drain of a host with one VM.
+func (s *scene) wantOnlyStep(host string, stopLocal bool, step logv1.DrainStep, words string) {
+	s.t.Helper()
+	plan := s.DrainMoves(stopLocal, s.node(host))
+	if len(plan) != 1 {
+		s.t.Fatalf("the plan is %v, want one step %v", plan, step)
+	}
+	wantFields(s.t, plan[0], fields{"Step": step})
+	wantWords(s.t, plan[0].Message, words)
+}
+
+func TestDrainBeginsALiveMigrationOfAVMWithAVolume(t *testing.T) {
 	s, from := volumesScene(t, "data")
-	said := s.DrainMoves(false, s.Node(from.Id))
-	if len(said) != 1 || said[0].Step != logv1.DrainStep_DRAIN_STEP_NEXT || !strings.Contains(said[0].Message, "while running") {
-		t.Fatalf("it says %v", said)
-	}
-	s.request(&logv1.DrainOp{Name: from.Name})
-	if vm := s.VM("web"); vm.Migration.GetState() != preparing || vm.Placement.Held || s.Node(from.Id).Drain.Done {
-		t.Fatalf("%v", vm)
-	}
-	// A failed migration is not repeated in the same drain.
-	s.reportStep(s.VM("web"), false, broken)
+	s.wantOnlyStep(from.Name, false, stepNext, "while running")
+
+	s.accept(&logv1.DrainOp{Name: from.Name})
+	s.wantVM("web", fields{"Migration.State": preparing, "Placement.Held": false})
+	s.wantNode(from.Name, fields{"Drain.Done": false})
+}
+
+// failedDrainScene returns a scene in which a drain of host has failed to migrate web and its volume.
+func failedDrainScene(t *testing.T) (s *scene, host string) {
+	s, from := volumesScene(t, "data")
+	s.accept(&logv1.DrainOp{Name: from.Name})
+	s.observeOther("web", s.atStep(broken))
 	s.observeOther("web", asRemoved)
-	if vm := s.VM("web"); vm.Migration.GetState() != failed || vm.Placement.Leaving || !s.Node(from.Id).Drain.Done {
-		t.Fatalf("%v; %v", vm, s.Node(from.Id).Drain)
-	}
-	s.accept(&logv1.DrainOp{Name: from.Name, StopLocal: true})
-	if vm := s.VM("web"); !vm.Placement.Held {
-		t.Fatalf("it is not stopped: %v", vm)
-	}
-	s, from = volumesScene(t, "data:ro")
-	if said := s.DrainMoves(true, s.Node(from.Id)); said[0].Step != logv1.DrainStep_DRAIN_STEP_STOPPING || !strings.Contains(said[0].Message, "read-only") {
-		t.Fatalf("it says %v", said)
-	}
+	return s, from.Name
+}
+
+func TestDrainLeavesAVMWithItsVolumeAfterAFailedMigration(t *testing.T) {
+	s, host := failedDrainScene(t)
+	s.wantVM("web", fields{"Migration.State": failed, "Placement.Leaving": false})
+	s.wantNode(host, fields{"Drain.Done": true})
+}
+
+func TestStopLocalStopsAVMWhoseMigrationHasFailed(t *testing.T) {
+	s, host := failedDrainScene(t)
+	s.accept(&logv1.DrainOp{Name: host, StopLocal: true})
+	s.wantVM("web", fields{"Placement.Held": true})
+}
+
+func TestStopLocalPlansToStopAVMWithAReadOnlyVolume(t *testing.T) {
+	const stopLocal = true
+	s, from := volumesScene(t, "data:ro")
+	s.wantOnlyStep(from.Name, stopLocal, logv1.DrainStep_DRAIN_STEP_STOPPING, "read-only")
 }
 
 // movingVolumeScene returns a scene in which the VM web has begun to move from ant to bee. The

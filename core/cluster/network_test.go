@@ -199,53 +199,57 @@ func TestGatewayIsNeverAllocated(t *testing.T) {
 	}
 }
 
-func TestVMKeepsAddressUntilDeleted(t *testing.T) {
+// addressScene returns a scene in which the VM web has the address 10.1.0.2 in the network lan.
+func addressScene(t *testing.T) *scene {
 	s := networkScene(t, "10.1.0.0/24")
-	s.request(createCmd("a", imageSpec(networkInterface("lan"))))
-	s.request(createCmd("b", imageSpec(networkInterface("lan"))))
-	mac := s.VM("b").Attachments[0].Mac
-	update := func(list ...*blixardv1.Interface) *logv1.Error {
-		return s.request(&logv1.UpdateVMOp{Name: "b", Spec: imageSpec(list...)}).GetError()
-	}
-	if err := update(); err != nil { // remove all interfaces
-		t.Fatal(err)
-	}
-	if err := s.request(createCmd("c", imageSpec(networkInterface("lan")))).GetError(); err != nil || s.addressOf("c", 0) != "10.1.0.4" {
-		t.Errorf("%v %v: what b had may be what it runs with", s.addressOf("c", 0), err)
-	}
-	if err := update(networkInterface("lan"), networkInterface("lan")); err != nil || s.addressOf("b", 0) != "10.1.0.3" || s.addressOf("b", 1) != "10.1.0.5" || s.VM("b").Attachments[0].Mac != mac {
-		t.Errorf("%v %v", s.VM("b").Attachments, err)
-	}
-	pinned := networkInterface("lan")
-	pinned.Address = "10.1.0.3"
-	if err := update(networkInterface("lan"), pinned); err != nil || s.addressOf("b", 0) != "10.1.0.5" || s.addressOf("b", 1) != "10.1.0.3" {
-		t.Errorf("%v %v: what is pinned chooses first", s.VM("b").Attachments, err)
-	}
-	pinned.Address = "10.1.0.2"
-	if err := update(pinned); err == nil || !strings.Contains(err.Message, "used by the VM a") {
-		t.Error(err)
-	}
-	for _, run := range []bool{false, true} {
-		s.request(&logv1.PowerOp{Name: "b", Run: run})
-		if s.addressOf("b", 1) != "10.1.0.3" {
-			t.Error(s.VM("b").Attachments)
-		}
-	}
-	_, list := s.Assignments(1, 0)
-	for _, a := range list {
-		if a.Name == "b" && (len(a.Interfaces) != 2 || a.Interfaces[1].Address != "10.1.0.3/24" || a.Interfaces[1].Gateway != "10.1.0.1") {
-			t.Errorf("%v", a.Interfaces)
-		}
-	}
-	if err := s.request(&logv1.DeleteNetworkOp{Name: "lan"}).GetError(); err == nil || !strings.Contains(err.Message, "4 interfaces") {
-		t.Error(err)
-	}
-	for _, vm := range []string{"a", "b", "c"} {
-		s.deleteAndAck(vm)
-	}
-	if err := s.request(&logv1.DeleteNetworkOp{Name: "lan"}).GetError(); err != nil {
-		t.Error(err)
-	}
+	s.accept(createCmd("web", imageSpec(networkInterface("lan"))))
+	s.wantVM("web", fields{"Attachments.0.Address": "10.1.0.2"})
+	return s
+}
+
+// The guest may still run with an interface that its newest spec lacks.
+func TestVMKeepsAddressUntilDeleted(t *testing.T) {
+	s := addressScene(t)
+	s.accept(updateCmd("web", imageSpec()))
+	s.accept(createCmd("before", imageSpec(networkInterface("lan"))))
+	s.wantVM("before", fields{"Attachments.0.Address": "10.1.0.3"})
+
+	s.deleteAndAck("web")
+	s.accept(createCmd("after", imageSpec(networkInterface("lan"))))
+	s.wantVM("after", fields{"Attachments.0.Address": "10.1.0.2"})
+}
+
+func TestReturningInterfaceGetsItsEarlierAddressAndMAC(t *testing.T) {
+	s := addressScene(t)
+	mac := s.VM("web").Attachments[0].Mac
+	s.accept(updateCmd("web", imageSpec()))
+
+	s.accept(updateCmd("web", imageSpec(networkInterface("lan"), networkInterface("lan"))))
+	s.wantVM("web", fields{"Attachments.0.Address": "10.1.0.2", "Attachments.0.Mac": mac, "Attachments.1.Address": "10.1.0.3"})
+}
+
+func TestVMKeepsAddressAcrossStopAndStart(t *testing.T) {
+	s := addressScene(t)
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.wantVM("web", fields{"Attachments.0.Address": "10.1.0.2"})
+
+	s.accept(startOp("web"))
+	s.wantVM("web", fields{"Attachments.0.Address": "10.1.0.2"})
+}
+
+func TestHostGetsEachAddressWithItsPrefixAndGateway(t *testing.T) {
+	s := addressScene(t)
+	s.accept(updateCmd("web", imageSpec(networkInterface("lan"), fixedInterface("10.1.0.2", ""))))
+
+	assignment := s.wantAssigned("web")
+	wantThat(t, "the number of interfaces", len(assignment.Interfaces), 2)
+	wantFields(t, assignment, fields{"Interfaces.0.Address": "10.1.0.3/24", "Interfaces.1.Address": "10.1.0.2/24", "Interfaces.1.Gateway": "10.1.0.1"})
+}
+
+func TestNetworkInUseCountsEachInterfaceOfAVM(t *testing.T) {
+	s := addressScene(t)
+	s.accept(createCmd("db", imageSpec(networkInterface("lan"), networkInterface("lan"))))
+	s.refuseWith(&logv1.DeleteNetworkOp{Name: "lan"}, "3 interfaces")
 }
 
 func TestAttachmentsPerVMAreLimited(t *testing.T) {
@@ -274,49 +278,56 @@ func TestMACsAreUniqueInCluster(t *testing.T) {
 	}
 }
 
-// A host port is forwarded to one VM at a time.
-func TestPortsArePlaced(t *testing.T) {
-	s := networkScene(t, "10.1.0.0/24")
-	where := func(vm string) uint64 { return s.VM(vm).GetPlacement().GetNodeId() }
-	s.request(createCmd("a", flakeWithPorts(1, 64, 0, 8080, 8081)))
-	udp := flakeWithPorts(1, 64, 0, 8080)
+// portsScene returns the host ant, which forwards its TCP ports 8080 and 8081 to the VM web.
+func portsScene(t *testing.T) *scene {
+	s := newScene(t, "ant")
+	s.runVM("web", forwardingSpec(8080, 8081))
+	return s
+}
+
+func TestHostPortIsForwardedToOneVM(t *testing.T) {
+	s := portsScene(t)
+	s.addVM("rival", forwardingSpec(8081))
+	s.wantHost("rival", "")
+	s.wantReasons("rival", 0, "already forwards its port 8081/tcp to the VM web")
+}
+
+func TestUDPPortDoesNotConflictWithTheTCPPort(t *testing.T) {
+	s := portsScene(t)
+	udp := forwardingSpec(8080)
 	udp.GetFlake().Config.Ports[0].Protocol = blixardv1.Protocol_PROTOCOL_UDP
-	s.request(createCmd("udp", udp))
-	s.request(createCmd("b", flakeWithPorts(1, 64, 0, 8081)))
-	if where("a") != 1 || where("udp") != 1 || where("b") != 0 {
-		t.Fatal(where("a"), where("udp"), where("b"))
-	}
-	if x, _ := s.Explain("b", 0); x.Verdicts[0].Reasons[0] != "already forwards its port 8081/tcp to the VM a" {
-		t.Error(x.Verdicts[0].Reasons)
-	}
-	if x, _ := s.Explain("a", 0); !x.Verdicts[0].Fits {
-		t.Error("its own ports are in its way: ", x.Verdicts[0].Reasons)
-	}
-	update := func(vm string, ports ...uint32) *logv1.Error {
-		return s.request(&logv1.UpdateVMOp{Name: vm, Spec: flakeWithPorts(1, 64, 0, ports...)}).GetError()
-	}
-	s.request(createCmd("c", flakeWithPorts(1, 64, 0, 9000)))
-	if err := update("c", 8081); err == nil || !strings.Contains(err.Message, "already forwards its port 8081/tcp to the VM a") {
-		t.Error(err)
-	}
-	if err := update("a", 8080); err != nil {
-		t.Fatal(err)
-	}
-	if where("b") != 0 {
-		t.Error("a may run with what it had")
-	}
-	o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration = 2
-	s.sendReport("n1", o)
-	if where("b") != 1 {
-		t.Error("a runs with its new spec, and b still waits")
-	}
-	for _, vm := range []string{"a", "b", "c", "udp"} {
-		s.deleteAndAck(vm)
-	}
-	if s.idx.PortOwners.Len() != 0 {
-		t.Errorf("%d ports are left", s.idx.PortOwners.Len())
-	}
+
+	s.addVM("dns", udp)
+	s.wantHost("dns", "ant")
+}
+
+func TestOwnPortsAreNoObstacleForAVM(t *testing.T) {
+	s := portsScene(t)
+	s.wantHost("web", "ant")
+	s.wantReasons("web", 0)
+}
+
+func TestUpdateCannotTakeThePortOfAnotherVM(t *testing.T) {
+	s := portsScene(t)
+	s.addVM("rival", forwardingSpec(9000))
+	s.refuseWith(updateCmd("rival", forwardingSpec(8081)), "already forwards its port 8081/tcp to the VM web")
+}
+
+func TestUpdateReleasesAPortOnlyOnceTheNewSpecRuns(t *testing.T) {
+	s := portsScene(t)
+	s.addVM("waiting", forwardingSpec(8081))
+
+	s.accept(updateCmd("web", forwardingSpec(8080)))
+	s.wantHost("waiting", "")
+
+	s.observe("web")
+	s.wantHost("waiting", "ant")
+}
+
+func TestDeletedVMReleasesItsPorts(t *testing.T) {
+	s := portsScene(t)
+	s.deleteAndAck("web")
+	wantThat(t, "the number of owned ports", s.idx.PortOwners.Len(), 0)
 }
 
 // Nodes on one machine share their ports.
@@ -416,36 +427,45 @@ func TestNetworkRequiresHostWithBridges(t *testing.T) {
 }
 
 func TestInvalidNetworksAreRefused(t *testing.T) {
-	for want, spec := range map[string]*logv1.NetworkSpec{
-		"RangeStart":        {Cidr: "10.1.0.1/24"},
-		"RangeInvalid":      {Cidr: "fd00::/64"},
-		"PrefixOutOfRange":  {Cidr: "10.0.0.0/31"},
-		"RangeReserved":     {Cidr: "127.0.0.0/8"},
-		"GatewayOutside":    {Cidr: "10.1.0.0/24", Gateway: "10.1.0.255"},
-		"BridgeNameInvalid": {Cidr: "10.1.0.0/24", Bridge: "a/b"},
-		"AddressInvalid":    {Cidr: "10.1.0.0/24", Bridge: "br0", Dns: []string{"x"}},
+	for _, c := range []struct {
+		name       string
+		spec       *logv1.NetworkSpec
+		wantReason string
+	}{
+		{"a range is written with its first address", &logv1.NetworkSpec{Cidr: "10.1.0.1/24"}, "RangeStart"},
+		{"a range is IPv4", &logv1.NetworkSpec{Cidr: "fd00::/64"}, "RangeInvalid"},
+		{"a range has more than two addresses", &logv1.NetworkSpec{Cidr: "10.0.0.0/31"}, "PrefixOutOfRange"},
+		{"the loopback range is reserved", &logv1.NetworkSpec{Cidr: "127.0.0.0/8"}, "RangeReserved"},
+		{"the gateway is not the broadcast address", &logv1.NetworkSpec{Cidr: "10.1.0.0/24", Gateway: "10.1.0.255"}, "GatewayOutside"},
+		{"the name of a bridge has no slash", &logv1.NetworkSpec{Cidr: "10.1.0.0/24", Bridge: "a/b"}, "BridgeNameInvalid"},
+		{"a DNS server is an address", &logv1.NetworkSpec{Cidr: "10.1.0.0/24", Bridge: "br0", Dns: []string{"x"}}, "AddressInvalid"},
 	} {
-		if err := vmspec.ValidateNetwork("lan", spec); err.GetReason() != want {
-			t.Errorf("%s: %v", want, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			wantErrorReason(t, vmspec.ValidateNetwork("lan", c.spec), c.wantReason)
+		})
 	}
-	for want, list := range map[string][]*blixardv1.Interface{
-		"PortForwardedTwice": {defaultInterface(80, 80)},
-		"OutOfRange":         {defaultInterface(0)},
-		"MACInvalid":         {{Mac: "01:00:00:00:00:01"}},
-		"TooMany":            slices.Repeat([]*blixardv1.Interface{defaultInterface()}, 9),
+}
+
+func TestInvalidInterfacesAreRefused(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		spec       *blixardv1.VMSpec
+		wantReason string
+	}{
+		{"a port is forwarded once", imageSpec(defaultInterface(80, 80)), "PortForwardedTwice"},
+		{"a port is at least 1", imageSpec(defaultInterface(0)), "OutOfRange"},
+		{"a MAC is not multicast", imageSpec(&blixardv1.Interface{Mac: "01:00:00:00:00:01"}), "MACInvalid"},
+		{"a VM has at most 8 interfaces", imageSpec(slices.Repeat([]*blixardv1.Interface{defaultInterface()}, 9)...), "TooMany"},
 	} {
-		if err := vmspec.ValidateVM("a", imageSpec(list...)); err.GetReason() != want {
-			t.Errorf("%s: %v", want, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			wantErrorReason(t, vmspec.ValidateVM("web", c.spec), c.wantReason)
+		})
 	}
-	s := networkScene(t, "10.1.0.0/24")
-	if err := s.request(&logv1.CreateNetworkOp{Name: "more", Spec: &logv1.NetworkSpec{Cidr: "10.1.0.128/25", Bridge: s.Network("lan").Spec.Bridge}}).GetError(); err == nil || !strings.Contains(err.Message, "overlaps") {
-		t.Error(err)
-	}
-	if err := s.request(createCmd("a", imageSpec(networkInterface("wan")))).GetError(); err == nil || !strings.Contains(err.Message, "no network named") {
-		t.Error(err)
-	}
+}
+
+func TestNewVMNeedsAnExistingNetwork(t *testing.T) {
+	s := equippedScene(t)
+	s.refuseWith(createCmd("web", imageSpec(networkInterface("wan"))), "no network named")
 }
 
 // Overlap with another network or with a host's own subnet would make the host's routes ambiguous.

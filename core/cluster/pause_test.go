@@ -3,6 +3,8 @@ package cluster
 import (
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -49,4 +51,67 @@ func TestPauseNeedsCapableHypervisor(t *testing.T) {
 	for _, c := range []fields{{"Runner.Hypervisor": process}, {"Runner": nil, "Placement.Hypervisor": process}, {"Runner": nil, "Placement": nil, "Spec.Hypervisor": process}} {
 		wantEqual(t, s.whyUnsupported(edited(s.VM("system"), c), balloon), hypervisor.Get(process).Why(balloon))
 	}
+}
+
+func TestPauseIsSentToTheHost(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(pauseCmd("web", true))
+	wantFields(t, s.wantAssigned("web"), fields{"Paused": true})
+}
+
+func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		op        proto.Message
+		wantEvent string
+	}{
+		{"a resume ends the pause", pauseCmd("web", false), "VMResumeRequested"},
+		{"a stop ends the pause", &logv1.PowerOp{Name: "web"}, "VMStopRequested"},
+		{"a restart ends the pause", &logv1.PowerOp{Name: "web", Run: true, Restart: true}, "VMRestartRequested"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := webScene(t, statelessSpec())
+			s.accept(pauseCmd("web", true))
+			paused := s.index
+
+			s.accept(c.op)
+			s.wantVM("web", fields{"Paused": false})
+			wantFields(t, s.wantAssigned("web"), fields{"Paused": false})
+
+			events := s.eventsAfter(paused)
+			if len(events) != 1 {
+				t.Fatalf("got the events %v, want one %s", events, c.wantEvent)
+			}
+			wantFields(t, events[0], fields{"Type": c.wantEvent, "Vm": "web", "Node": "ant"})
+		})
+	}
+}
+
+func TestRepeatedStopAddsNoEvent(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.wantEventCount("VMStopRequested", 1)
+}
+
+func TestExplainNamesTheCommandThatEndsAPause(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(pauseCmd("web", true))
+	wantWords(t, s.explanation("web").Summary, "the VM is paused until 'blixard vm resume web'")
+}
+
+func TestResumeOfAStoppedVMAdvisesAStart(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(&logv1.PowerOp{Name: "web"})
+	wantFields(t, s.ignore(pauseCmd("web", false)), fields{
+		"Error.Message": "the VM web is stopped, so there is nothing to resume", "Error.Advice": "'blixard vm start web' starts it",
+	})
+}
+
+func TestProcessVMIsPausedOnlyIfItsHostSupportsIt(t *testing.T) {
+	s := webScene(t, processSpec())
+	s.fork().accept(pauseCmd("web", true))
+
+	s.changeFacts("ant", fields{"Hypervisors.0.Capabilities": []logv1.Capability{logv1.Capability_CAPABILITY_PROGRAM}})
+	s.refuseWith(pauseCmd("web", true), "the VM web can't be paused: the process on its host ant does not support pause")
 }

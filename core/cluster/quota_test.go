@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -30,36 +31,63 @@ func TestQuotaDependsOnTheRole(t *testing.T) {
 	}
 }
 
-func TestFullStateRefusesOnlyGrowth(t *testing.T) {
+// fullScene returns a scene whose state exceeds every quota, and the credential of an admin.
+func fullScene(t *testing.T) (*scene, *logv1.Credential) {
 	s := singleNodeScene(t)
 	admin := s.newUser("ann", logv1.Role_ROLE_ADMIN)
-	first := createOp("a", 64, 1)
-	s.requestBy(admin, first)
 	s.resourceBytes = 1 << 30
-	second := createOp("b", 64, 1)
-	second.Credential = admin
-	if err := s.Apply(s.Revision()+1, 1, second).Error; err.GetCode() != logv1.ErrorCode_ERROR_CODE_EXHAUSTED || s.VM("b") != nil {
-		t.Errorf("a new VM: %v", err)
-	}
-	if err := s.CheckQuota(first); err != nil {
-		t.Errorf("a repeated request: %v", err)
-	}
+	return s, admin
+}
+
+func TestFullStateCreatesNoVM(t *testing.T) {
+	s, admin := fullScene(t)
+	create := createCmd("web", processSpec())
+	create.Credential = admin
+
+	// The size of the state is forged, so the entry bypasses the scene and its invariants.
+	response := s.Apply(s.Revision()+1, s.term, create)
+	wantFields(t, response, fields{"Error.Code": codeExhausted})
+	wantEqual(t, s.VM("web"), nil)
+}
+
+func TestFullStateStillAnswersARepeatedRequest(t *testing.T) {
+	s := singleNodeScene(t)
+	create := createCmd("web", processSpec())
+	wantAccepted(t, s.requestBy(s.newUser("ann", logv1.Role_ROLE_ADMIN), create))
+
+	s.resourceBytes = 1 << 30
+	wantErrorReason(t, s.CheckQuota(create), "")
+}
+
+func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 	growing := strings.Fields(`create_vm update_vm rollback_vm build_vm set_host_key create_snapshot
 		clone_snapshot restore_snapshot create_volume create_network tag_image add_container put_secret stage_volumes restore_backup`)
-	ops := first.ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
+	s, admin := fullScene(t)
+
+	ops := new(logv1.Command).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range ops.Len() {
-		cmd := &logv1.Command{Credential: admin}
 		name := string(ops.Get(i).Name())
+		cmd := &logv1.Command{Credential: admin}
 		cmd.ProtoReflect().Mutable(ops.Get(i))
-		if err := s.CheckQuota(cmd); (err != nil) != slices.Contains(growing, name) {
-			t.Errorf("%s: %v", name, err)
-		}
+		wantRule(t, "a full state refuses "+name, s.CheckQuota(cmd) != nil, slices.Contains(growing, name))
 	}
-	one := map[string]string{"a": "b"}
-	for tags, refused := range map[*logv1.TagChange]bool{{Labels: one}: true, {Annotations: one}: true, {RemoveAnnotations: []string{"a"}}: false} {
-		if err := s.CheckQuota(&logv1.Command{Credential: admin, Tags: tags, Op: &logv1.Command_PatchTags{}}); (err != nil) != refused {
-			t.Errorf("%v: %v", tags, err)
-		}
+}
+
+func TestFullStateRefusesOnlyNewTags(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		change     *logv1.TagChange
+		wantReason string // empty if the change is accepted
+	}{
+		{"a new label is refused", &logv1.TagChange{Labels: map[string]string{"a": "b"}}, text.StateFull.Name},
+		{"a new annotation is refused", &logv1.TagChange{Annotations: map[string]string{"a": "b"}}, text.StateFull.Name},
+		{"a removal is accepted", &logv1.TagChange{RemoveAnnotations: []string{"a"}}, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s, admin := fullScene(t)
+			cmd := &logv1.Command{Credential: admin, Tags: c.change, Op: &logv1.Command_PatchTags{}}
+			wantErrorReason(t, s.CheckQuota(cmd), c.wantReason)
+		})
 	}
 }
 

@@ -56,33 +56,38 @@ func TestExpiredRequestIsNoConflict(t *testing.T) {
 	}
 }
 
-func TestLabelsChangeAtOnce(t *testing.T) {
-	s := singleNodeScene(t)
-	s.bootHost("n1")
-	vm := s.request(createOp("a", 64, 1)).GetVm()
-	s.withTags("a", &logv1.TagChange{Labels: map[string]string{"x": "1", "y": "2"}, Annotations: map[string]string{"note": "any text, at all"}})
-	got := s.withTags("a", &logv1.TagChange{Labels: map[string]string{"x": "3"}, RemoveLabels: []string{"y"}}).GetVm()
-	if l := got.Tags.Labels; len(l) != 1 || l["x"] != "3" || got.Tags.Annotations["note"] == "" || !proto.Equal(got, s.VM("a")) {
-		t.Errorf("labels %v, annotations %v; stored %v", l, got.Tags.Annotations, s.VM("a").Tags)
-	}
-	if got.SpecGeneration != vm.SpecGeneration || got.AssignmentRevision != vm.AssignmentRevision {
-		t.Error("its host is told of a label")
-	}
-	if code := s.withTags("a", &logv1.TagChange{Labels: map[string]string{"a b": ""}}).GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_INVALID {
-		t.Errorf("a label with a blank: %v", code)
-	}
-	// A label that a user gives a node counts for the choice of hosts.
-	cmd := createOp("b", 64, 1)
-	cmd.GetCreateVm().Spec.Require = map[string]string{"disk": "ssd"}
-	s.request(cmd)
-	if s.VM("b").Placement != nil {
-		t.Fatal("it is placed without the label")
-	}
-	s.request(&logv1.Command{Tags: &logv1.TagChange{Labels: map[string]string{"disk": "ssd"}},
-		Op: &logv1.Command_PatchTags{PatchTags: &logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NODE, Name: "n1"}}})
-	if s.VM("b").Placement == nil {
-		t.Error("it is not placed with the label")
-	}
+func TestLabelChangeIsMergedIntoTheExistingTags(t *testing.T) {
+	type pairs = map[string]string
+	s := webScene(t, statelessSpec())
+	s.withTags("web", &logv1.TagChange{Labels: pairs{"changed": "1", "removed": "2"}, Annotations: pairs{"note": "any text, at all"}})
+
+	vm := s.withTags("web", &logv1.TagChange{Labels: pairs{"changed": "3"}, RemoveLabels: []string{"removed"}}).GetVm()
+	wantFields(t, vm, fields{"Tags.Labels": pairs{"changed": "3"}, "Tags.Annotations": pairs{"note": "any text, at all"}})
+	wantProto(t, vm, s.VM("web"))
+}
+
+func TestLabelCausesNoGenerationAndNoAssignment(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	before := s.VM("web")
+
+	wantAccepted(t, s.withTags("web", &logv1.TagChange{Labels: map[string]string{"tier": "front"}}))
+	s.wantVM("web", fields{"SpecGeneration": before.SpecGeneration, "AssignmentRevision": before.AssignmentRevision})
+}
+
+func TestLabelWithABlankIsRefused(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	refusal := s.withTags("web", &logv1.TagChange{Labels: map[string]string{"a b": ""}})
+	wantFields(t, refusal, fields{"Error.Code": codeInvalid})
+}
+
+func TestNewLabelOfAHostPlacesAVMThatRequiresIt(t *testing.T) {
+	ssd := map[string]string{"disk": "ssd"}
+	s := newScene(t, "ant")
+	s.addVM("web", statelessSpec(fields{"Require": ssd}))
+	s.wantHost("web", "")
+
+	s.accept(withTagChange(&logv1.PatchTagsOp{Kind: logv1.Kind_KIND_NODE, Name: "ant"}, &logv1.TagChange{Labels: ssd}))
+	s.wantHost("web", "ant")
 }
 
 // The spec is kept as it was written, so that a client can send it again.

@@ -10,80 +10,61 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A VM built by Nix migrates live if its runner is migratable, preferably to a host that has the
-// runner. The hosts' own hypervisor versions don't matter.
+// The runner includes its QEMU, so the versions on the hosts don't matter.
 func TestMigratableNixRunnerMigratesLive(t *testing.T) {
-	const qemu = blixardv1.Hypervisor_HYPERVISOR_QEMU
-	s := nixScene(t)
-	facts := func(n *logv1.Node, change func(*logv1.HostFacts)) {
-		f := clone(n.Host.Facts)
-		change(f)
-		s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
-	}
-	for _, name := range []string{"n1", "n2", "n3"} {
-		facts(s.NodeByName(name), func(f *logv1.HostFacts) {
-			f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: qemu, Version: "of " + name}}
+	s := webScene(t, systemSpec())
+	s.changeFacts("ant", fields{"Hypervisors.1.Version": "8"})
+	s.changeFacts("bee", fields{"Hypervisors.1.Version": "9"})
+
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.wantVM("web", fields{"Migration.To": "bee", "Migration.State": preparing})
+}
+
+func TestLiveMigrationPrefersAHostThatNeedNotFetchTheRunner(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat")
+	s.runVM("web", edited(systemSpec(), fields{"Prebuild": 2}))
+	s.reportRoots("cat") // bee has not fetched the runner yet
+
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.wantVM("web", fields{"Migration.To": "cat"})
+	wantFields(t, s.assigned("cat", "web"), fields{"Runner.StorePath": "/nix/store/web", "RunnerAddresses": nil})
+}
+
+func TestReportedRunnerCanPreventALiveMigration(t *testing.T) {
+	for _, c := range []struct {
+		name                  string
+		reported              fields
+		wantWords, wantAdvice string
+	}{
+		{"a VM without a runner stays", withoutBuild, "the VM is being built", "shows when"},
+		{"a runner that is tied to its host stays", fields{"Runner.Stays": "it uses devices of its host"}, "it uses devices of its host", "--offline"},
+		{"a runner with Firecracker stays although the spec names QEMU", fields{"Runner.Hypervisor": kindFirecracker}, "Firecracker", "--offline"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := newScene(t, "ant", "bee")
+			s.accept(createCmd("web", systemSpec()))
+			s.observe("web", c.reported)
+
+			refusal := s.ignore(&logv1.MigrateVMOp{Name: "web"})
+			wantRefused(t, refusal, c.wantWords)
+			wantWords(t, refusal.Error.Advice, c.wantAdvice)
 		})
 	}
-	spec := inlineSpec("{ }", 500)
-	spec.Hypervisor = qemu
-	spec.OnHostLoss = 1
-	s.accept(createCmd("web", spec))
-	stays := func(words, advice string) {
-		t.Helper()
-		e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError()
-		if !strings.Contains(e.GetMessage(), words) || !strings.Contains(e.GetAdvice(), advice) {
-			t.Fatalf("%q, %q; want %q, %q", e.GetMessage(), e.GetAdvice(), words, advice)
-		}
-	}
-	built := func(r *logv1.Runner) {
-		vm := s.VM("web")
-		o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-		o.SpecGeneration = vm.SpecGeneration
-		o.BuiltGeneration = vm.SpecGeneration
-		o.Runner = r
-		s.sendReport(vm.Placement.Node, o)
-	}
-	s.observe("web", withoutBuild)
-	stays("the VM is being built", "shows when")
-	built(&logv1.Runner{StorePath: "/nix/store/2", Hypervisor: qemu, Stays: "it uses devices of its host"})
-	stays("it uses devices of its host", "--offline")
-	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER})
-	stays("Firecracker", "--offline") // the runner's hypervisor takes precedence
-	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu})
-	holder := s.Node(s.VM("web").PreparedNodes[0])
-	s.reportRoots(holder.Name)
-	if why, _ := s.whyNotLive(s.VM("web"), ""); why != "" {
-		t.Fatal(why)
-	}
-	if r := s.request(&logv1.MigrateVMOp{Name: "web"}); r.Error != nil || r.GetVm().GetMigration().GetTo() != holder.Name {
-		t.Fatalf("it goes to %s (%v), and %s has what was built", r.GetVm().GetMigration().GetTo(), r.Error, holder.Name)
-	}
-	a := s.assigned(holder.Name, "web")
-	if a.GetRunner().GetStorePath() != "/nix/store/4" || len(a.RunnerAddresses) != 0 {
-		t.Errorf("the target gets %v, with the sources %v", a.GetRunner(), a.RunnerAddresses)
-	}
-	s.request(&logv1.CancelMigrationOp{Name: "web"})
-	s.observeOther("web", asRemoved)
-	s.observe("web", withoutBuild)
-	// KVM still depends on the host.
-	for _, name := range []string{"n1", "n2", "n3"} {
-		facts(s.NodeByName(name), func(f *logv1.HostFacts) {
-			f.Kvm = &logv1.KVM{Usable: name == s.VM("web").Placement.Node}
-		})
-	}
-	s.observe("web", withoutBuild)
-	if e := s.request(&logv1.MigrateVMOp{Name: "web"}).GetError(); !strings.Contains(e.GetMessage(), "whether KVM is usable") {
-		t.Errorf("%q", e.GetMessage())
-	}
-	// A volume that is a file of the host prevents the migration.
-	own := inlineSpec("{ }", 500)
-	own.Hypervisor = qemu
-	own.GetNixos().Disks = []*blixardv1.NixosDisk{{Path: "/srv/golden.raw", ReadOnly: true}}
-	vm := &logv1.VM{Spec: own, Runner: &logv1.Runner{}}
-	if why, _ := vmspec.WhyNixNotLive(vm); !strings.Contains(why, "/srv/golden.raw") {
-		t.Errorf("%q", why)
-	}
+}
+
+func TestNixRunnerDoesNotMigrateFromKVMToEmulation(t *testing.T) {
+	s := webScene(t, systemSpec())
+	s.changeFacts("ant", fields{"Kvm.Usable": true})
+	s.changeFacts("bee", fields{"Kvm.Usable": false})
+	s.refuseWith(&logv1.MigrateVMOp{Name: "web"}, "whether KVM is usable")
+}
+
+func TestReadOnlyFileOfTheHostPreventsALiveMigration(t *testing.T) {
+	spec := systemSpec()
+	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{Path: "/srv/golden.raw", ReadOnly: true}}
+
+	why, _ := vmspec.WhyNixNotLive(&logv1.VM{Spec: spec, Runner: &logv1.Runner{}})
+	wantWords(t, why, "/srv/golden.raw")
 }
 
 func TestHostWithRunnerNeedsFreePort(t *testing.T) {

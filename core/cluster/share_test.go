@@ -21,65 +21,63 @@ func specWithShares(list ...*blixardv1.Share) *blixardv1.VMSpec {
 	return spec
 }
 
-// A VM with shares needs a host that can serve them, and stays there. Live
-// migrations and snapshots are refused.
-func TestSharesArePlaced(t *testing.T) {
-	s := networkScene(t, "10.1.0.0/24")
-	create := func(vm string, spec *blixardv1.VMSpec) {
-		t.Helper()
-		s.accept(&logv1.CreateVMOp{Name: vm, Spec: spec})
+// wwwSpec returns a spec that shares the directory /srv/www of its host.
+func wwwSpec() *blixardv1.VMSpec {
+	return specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www"})
+}
+
+func TestHostThatCannotServeAShareIsNamedWithItsReason(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		facts        fields
+		wantObstacle string
+	}{
+		{"the host must support shares", nil, "can't share directories"},
+		{"the host's own reason is shown", fields{"SharesWhy": "there is no virtiofsd"}, "can't share directories with VMs: there is no virtiofsd"},
+		{
+			"the host must allow a path", fields{"Shares": true},
+			"shares none of its directories with VMs, not /srv/www ('blixard serve --allow-path /srv/www' allows it)",
+		},
+		{
+			"an allowed path must be a whole parent directory", fields{"Shares": true, "AllowPaths": []string{"/srv/w", "/data"}},
+			"shares only /srv/w, /data of its directories with VMs, not /srv/www",
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := newScene(t, "ant")
+			s.addVM("web", wwwSpec())
+			s.changeFacts("ant", c.facts)
+
+			s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.NoHostCan})
+			obstacle := s.explanation("web").Verdicts[0].Reasons[0]
+			wantWords(t, obstacle, c.wantObstacle)
+			wantWords(t, s.VM("web").Status.Message, "no host can run it: ant "+obstacle)
+		})
 	}
-	create("web", specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www"}))
-	if x, _ := s.Explain("web", 0); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || s.VM("web").Placement != nil {
-		t.Error(x.Verdicts[0].Reasons)
-	}
-	says := func(f *logv1.HostFacts) {
-		s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
-	}
-	refuses := func(want string) {
-		t.Helper()
-		x, _ := s.Explain("web", 0)
-		st := s.VM("web").Status
-		if reason := x.Verdicts[0].Reasons[0]; !strings.Contains(reason, want) || vocab.ReasonOf(st) != vocab.NoHostCan || !strings.Contains(text.Sentence(st.Message), "no host can run it: n1 "+reason) {
-			t.Errorf("%q, %s %q; want %q", reason, st.Reason, st.Message, want)
-		}
-	}
-	f := clone(s.Node(1).Host.Facts)
-	f.SharesWhy = "there is no virtiofsd"
-	says(f)
-	refuses("can't share directories with VMs: there is no virtiofsd")
-	f = clone(f)
-	f.Shares = true
-	f.SharesWhy = ""
-	says(f)
-	refuses("shares none of its directories with VMs, not /srv/www ('blixard serve --allow-path /srv/www' allows it)")
-	f = clone(f)
-	f.AllowPaths = []string{"/srv/w", "/data"}
-	says(f)
-	refuses("shares only /srv/w, /data of its directories with VMs, not /srv/www")
-	f = clone(f)
-	f.AllowPaths = []string{"/srv/"}
-	says(f)
-	vm := s.VM("web")
-	if vm.Placement == nil {
-		t.Fatal("it is not placed where its folder can be shared")
-	}
-	if !record.WaitsForHost(vm) {
-		t.Error("what it has written is on its host, and it does not wait for that:", vm.Spec.OnHostLoss)
-	}
-	f = clone(f)
-	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: vm.Placement.Hypervisor, Version: "7.2"}}
-	says(f)
-	if why, _ := s.whyNotLive(s.VM("web"), ""); !strings.Contains(text.Sentence(why), "the VM uses shared directories of") {
-		t.Errorf("it goes live: %q", why)
-	}
-	if why := s.whyNoSnapshot(s.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of its host") {
-		t.Errorf("it has snapshots: %q", why)
-	}
-	create("reader", specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
-	if !record.WaitsForHost(s.VM("reader")) {
-		t.Error("a VM with a read-only share does not wait for its host")
-	}
+}
+
+func TestVMIsPlacedOnceAHostAllowsItsShare(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("web", wwwSpec())
+	s.wantHost("web", "")
+
+	s.changeFacts("ant", fields{"Shares": true, "AllowPaths": []string{"/srv/"}})
+	s.wantHost("web", "ant")
+}
+
+func TestVMWithAShareWaitsForItsHostByDefault(t *testing.T) {
+	s := equippedScene(t)
+	writer := s.addVM("writer", wwwSpec())
+	wantRule(t, "a VM with a writable share waits for its host", record.WaitsForHost(writer), true)
+
+	reader := s.addVM("reader", edited(wwwSpec(), fields{"Shares.0.ReadOnly": true}))
+	wantRule(t, "a VM with a read-only share waits for its host", record.WaitsForHost(reader), true)
+}
+
+func TestWritableSharePreventsALiveMigration(t *testing.T) {
+	s := equippedScene(t)
+	why, _ := s.whyNotLive(s.runVM("web", wwwSpec()), "")
+	wantWords(t, why, "the VM uses shared directories of")
 }
 
 func TestLimitsOfShares(t *testing.T) {

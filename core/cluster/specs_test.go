@@ -63,3 +63,6 @@ func onHost(host string, spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 func restartWith(name string, spec *blixardv1.VMSpec) *logv1.Command {
 	return commandOf(&logv1.UpdateVMOp{Name: name, Spec: spec, Restart: true})
 }
+
+// processSpec returns a process VM with 64 MiB of memory.
+func processSpec() *blixardv1.VMSpec { return createOp("", 64, replace).GetCreateVm().Spec }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -45,50 +44,61 @@ func (s *scene) reportLeft(name string) {
 	s.sendReport(vm.Placement.Node, o)
 }
 
-// A VM that has never started on its host is tried on each other one, and stays on the last.
+// failAndLeave reports that web has never started on its host, and that the host has removed it.
+func (s *scene) failAndLeave() {
+	s.reportStartFailure("web", startTries)
+	s.reportLeft("web")
+}
+
+// lastHostScene returns a scene in which web has failed to start on ant and bee, and is placed on cat.
+func lastHostScene(t *testing.T) *scene {
+	s := newScene(t, "ant", "bee", "cat")
+	s.addVM("web", statefulSpec())
+	s.failAndLeave()
+	s.failAndLeave()
+	return s
+}
+
 func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
-	s := smallHostsScene(t, "n1", "n2", "n3")
-	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-	var tried []string
-	for range 2 {
-		p := s.VM("a").Placement
-		tried = append(tried, p.Node)
-		s.reportStartFailure("a", 1)
-		if s.VM("a").Placement.Leaving {
-			t.Fatal("it leaves after one failure")
-		}
-		s.reportStartFailure("a", 2)
-		vm := s.VM("a")
-		if !vm.Placement.Leaving || vm.Status.Reason != "NotStarted" || !strings.Contains(vm.Status.Message, "no space left") {
-			t.Fatalf("it stays on %s: %v", p.Node, vm.Status)
-		}
-		if _, list := s.Assignments(p.NodeId, vm.AssignmentRevision-1); len(list) != 1 || !list[0].Remove || !list[0].UnlessRun || list[0].Spec == nil {
-			t.Fatalf("its host is told %v", list)
-		}
-		s.reportLeft("a")
-		vm = s.VM("a")
-		if vm.Placement == nil || slices.Contains(tried, vm.Placement.Node) {
-			t.Fatalf("after %v it is placed on %v", tried, vm.Placement)
-		}
-		for _, disk := range s.disksOf(vm) {
-			if disk.Epoch.Index != s.index {
-				t.Errorf("a disk that no guest has written is kept: %v", disk)
-			}
-		}
+	s := newScene(t, "ant", "bee", "cat")
+	s.addVM("web", statefulSpec())
+	s.wantHost("web", "ant")
+
+	for _, next := range []string{"bee", "cat"} {
+		s.failAndLeave()
+		s.wantHost("web", next)
+		s.wantNewDisk("data", next)
 	}
-	e, _ := s.Explain("a", 0)
-	if !strings.Contains(e.Summary, "did not start on "+tried[1]) || !strings.Contains(e.Summary, "no space left on device") {
-		t.Error(e.Summary)
-	}
-	for _, v := range e.Verdicts {
-		if v.Fits == slices.Contains(tried, v.Node) {
-			t.Errorf("%s: fits %t, %v", v.Node, v.Fits, v.Reasons)
-		}
-	}
-	s.reportStartFailure("a", 2)
-	if vm := s.VM("a"); vm.Placement.Leaving || vm.Status.Phase != logv1.Phase_PHASE_FAILED {
-		t.Errorf("there is no other host, and it leaves: %v", vm.Status)
-	}
+}
+
+func TestVMLeavesItsHostAfterTheSecondFailedStart(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	spec := s.addVM("web", statefulSpec()).Spec
+	s.reportStartFailure("web", 1)
+	s.wantVM("web", fields{"Placement.Leaving": false})
+
+	s.reportStartFailure("web", 2)
+	s.wantVM("web", fields{"Placement.Leaving": true})
+
+	// The assignment keeps the spec, because the VM stays if it starts after all.
+	wantFields(t, s.wantAssigned("web"), fields{"Remove": true, "UnlessRun": true, "Spec": spec})
+}
+
+func TestExplainNamesEachHostOnWhichAVMDidNotStart(t *testing.T) {
+	const why = "did not start the VM (StartFailed: no space left on device)"
+	s := lastHostScene(t)
+	wantWords(t, s.explanation("web").Summary, "did not start on bee")
+	wantWords(t, s.explanation("web").Summary, "no space left on device")
+
+	s.wantReasons("web", 0, why) // ant
+	s.wantReasons("web", 1, why) // bee
+	s.wantReasons("web", 2)      // cat
+}
+
+func TestVMThatStartsNowhereStaysOnTheLastHost(t *testing.T) {
+	s := lastHostScene(t)
+	s.reportStartFailure("web", startTries)
+	s.wantVM("web", fields{"Placement.Node": "cat", "Placement.Leaving": false, "Status.Phase": vmFailed})
 }
 
 // A VM that starts before its host receives the request to leave stays there.

@@ -145,26 +145,58 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 	}
 }
 
-func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
+// buildTicket lets a copy the build x from b. The leader of term 3 has issued it, valid until 100 s.
+func buildTicket() *logv1.Ticket {
+	return &logv1.Ticket{Holder: &logv1.Node{Key: "a"}, TargetKey: "b", Purpose: logv1.Purpose_PURPOSE_BUILD, Object: "x", Term: 3, Deadline: 100e9}
+}
+
+func TestTicketPermitsOnlyWhatItNames(t *testing.T) {
 	const build = logv1.Purpose_PURPOSE_BUILD
-	ticket := &logv1.Ticket{Holder: &logv1.Node{Key: "a"}, TargetKey: "b", Purpose: build, Object: "x", Term: 3, Deadline: 100e9}
-	for _, u := range []access.TicketUse{
-		use("c", "b", build, "x"), use("a", "c", build, "x"), use("b", "a", build, "x"), use("a", "b", build+1, "x"), use("a", "b", build, "y"),
+	for _, c := range []struct {
+		name string
+		use  access.TicketUse
+	}{
+		{"another holder is denied", use("c", "b", build, "x")},
+		{"another target is denied", use("a", "c", build, "x")},
+		{"the opposite direction is denied", use("b", "a", build, "x")},
+		{"another purpose is denied", use("a", "b", build+1, "x")},
+		{"another object is denied", use("a", "b", build, "y")},
 	} {
-		if err := access.CheckTicket(ticket, u, access.LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {
-			t.Errorf("%v: %v", u, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			err := access.CheckTicket(buildTicket(), c.use, access.LeaderTime{Term: 3})
+			wantErrorReason(t, err, "TicketForOtherUse")
+			wantThat(t, "the code", err.GetCode(), denied)
+		})
 	}
-	for now, valid := range map[access.LeaderTime]bool{
-		{Term: 3, Logged: 100e9}: true, {Term: 3, Logged: 100e9 + 1}: false,
-		{Term: 3, Logged: 30e9, Age: 70e9}: true, {Term: 3, Logged: 30e9, Age: 70e9 + 1}: false,
-		{Term: 4}: false, {}: false, {Term: 1}: true, {Term: 2, Logged: 500e9, Age: 60e9}: true, {Term: 2, Age: 60e9 + 1}: false,
+}
+
+// The target judges a ticket by its last reading of a leader's time, and by the age of that reading.
+func TestTicketExpiresByTheTimeOfItsLeader(t *testing.T) {
+	type reading = access.LeaderTime
+	for _, c := range []struct {
+		name      string
+		now       reading
+		wantValid bool
+	}{
+		{"it is valid at its deadline", reading{Term: 3, Logged: 100e9}, true},
+		{"it expires after its deadline", reading{Term: 3, Logged: 100e9 + 1}, false},
+		{"it is valid while the reading and its age reach the deadline", reading{Term: 3, Logged: 30e9, Age: 70e9}, true},
+		{"it expires when the reading and its age pass the deadline", reading{Term: 3, Logged: 30e9, Age: 70e9 + 1}, false},
+		{"it expires with a reading from a later leader", reading{Term: 4}, false},
+		{"it is invalid without any reading", reading{}, false},
+		{"it is valid with a fresh reading from an earlier leader", reading{Term: 1}, true},
+		{"a reading from an earlier leader serves for a minute whatever its time", reading{Term: 2, Logged: 500e9, Age: 60e9}, true},
+		{"a reading from an earlier leader is useless after a minute", reading{Term: 2, Age: 60e9 + 1}, false},
 	} {
-		err := access.CheckTicket(ticket, use("a", "b", build, "x"), now)
-		isOtherError := err != nil && (err.Code != denied || err.Reason != "TicketExpired")
-		if (err == nil) != valid || isOtherError {
-			t.Errorf("%+v: %v", now, err)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			err := access.CheckTicket(buildTicket(), use("a", "b", logv1.Purpose_PURPOSE_BUILD, "x"), c.now)
+			if c.wantValid {
+				wantErrorReason(t, err, "")
+				return
+			}
+			wantErrorReason(t, err, "TicketExpired")
+			wantThat(t, "the code", err.GetCode(), denied)
+		})
 	}
 }
 

@@ -112,68 +112,109 @@ func TestRunnerIsRecordedAndMoves(t *testing.T) {
 	}
 }
 
-func TestUpdateAndRollback(t *testing.T) {
+// secondGenerationScene returns a scene in which web was built as /nix/store/a, with 500 MiB and the
+// pins lock1. The cluster's pins then became lock2, and generation 2 changed only the priority, to 7.
+func secondGenerationScene(t *testing.T) *scene {
 	s := nixScene(t)
 	s.accept(pinsCmd(lock1))
-	vm := s.reportBuilt(s.accept(createCmd("web", inlineSpec("{ a = 1; }", 500))).GetVm(), "/nix/store/a")
+	s.accept(createCmd("web", inlineSpec("{ a = 1; }", 500)))
+	vm := s.reportBuilt(s.VM("web"), "/nix/store/a")
+
 	s.accept(pinsCmd(lock2))
-	if vm.Pins.Lock.Digest != lock1 {
-		t.Fatal("new pins changed a VM that is there")
-	}
+	s.accept(updateCmd("web", edited(vmspec.AsRequest(clone(vm.Spec)), fields{"Priority": 7})))
+	return s
+}
 
-	// An update that does not affect the build keeps the runner and the pins.
-	preferred := vmspec.AsRequest(clone(vm.Spec))
-	preferred.Priority = 7
-	vm = s.accept(updateCmd("web", preferred)).GetVm()
-	if vm.SpecGeneration != 2 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Pins.Lock.Digest != lock1 {
-		t.Fatal(vm)
-	}
+// thirdGenerationScene continues with another system, which has 1000 MiB and is not built yet.
+func thirdGenerationScene(t *testing.T) *scene {
+	s := secondGenerationScene(t)
+	s.accept(updateCmd("web", inlineSpec("{ a = 2; }", 1000)))
+	return s
+}
 
-	vm = s.accept(updateCmd("web", inlineSpec("{ a = 2; }", 1000))).GetVm()
-	node := s.Node(vm.Placement.NodeId)
-	if vm.SpecGeneration != 3 || vm.Runner != nil || vm.Pins.Lock.Digest != lock2 || node.Host.Allocated.MemoryMib != 1000 {
-		t.Fatal(vm, node)
-	}
-	_, list := s.Assignments(node.Id, 0)
-	if f := list[0].Fallback; f.GetSpecGeneration() != 2 || f.Runner.GetStorePath() != "/nix/store/a" {
-		t.Fatal("there is nothing to fall back on", list[0])
-	}
-	if s.referenceCount(lock1) != 2 || s.referenceCount(lock2) != 2 { // lock1: two old generations; lock2: the current spec and the pins
-		t.Fatal(s.referenceCount(lock1), s.referenceCount(lock2))
-	}
-	s.reportBuilt(vm, "/nix/store/b")
+// rolledBackScene continues with the build of generation 3 as /nix/store/b, and a rollback.
+func rolledBackScene(t *testing.T) *scene {
+	s := thirdGenerationScene(t)
+	s.reportBuilt(s.VM("web"), "/nix/store/b")
+	s.accept(&logv1.RollbackVMOp{Name: "web"})
+	return s
+}
 
-	// After a rollback to a smaller spec, the larger reservation stays until that spec runs.
-	vm = s.accept(rollbackCmd("web", 0)).GetVm()
-	node = s.Node(vm.Placement.NodeId)
-	if vm.SpecGeneration != 4 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Spec.Priority != 7 || node.Host.Allocated.MemoryMib != 1000 {
-		t.Fatal(vm, node)
+func TestUpdateThatNeedsNoBuildKeepsRunnerAndPins(t *testing.T) {
+	s := secondGenerationScene(t)
+	s.wantVM("web", fields{"SpecGeneration": 2, "Runner.StorePath": "/nix/store/a", "Pins.Lock.Digest": lock1})
+}
+
+func TestChangedSystemIsBuiltWithTheCurrentPins(t *testing.T) {
+	s := thirdGenerationScene(t)
+	s.wantVM("web", fields{"SpecGeneration": 3, "Runner": nil, "Pins.Lock.Digest": lock2})
+}
+
+func TestHostGetsThePreviousBuildAsAFallback(t *testing.T) {
+	s := thirdGenerationScene(t)
+	wantFields(t, s.wantAssigned("web"), fields{"Fallback.SpecGeneration": 2, "Fallback.Runner.StorePath": "/nix/store/a"})
+}
+
+func TestLargerSpecReservesItsMemoryAtOnce(t *testing.T) {
+	s := thirdGenerationScene(t)
+	s.wantReservedMemory(s.VM("web").Placement.Node, 1000)
+}
+
+func TestEachGenerationKeepsItsLockFile(t *testing.T) {
+	s := thirdGenerationScene(t)
+	wantThat(t, "the number of references to lock1 (generations 1 and 2)", s.referenceCount(lock1), 2)
+	wantThat(t, "the number of references to lock2 (generation 3 and the cluster)", s.referenceCount(lock2), 2)
+}
+
+func TestRollbackReturnsToThePreviousSpecAndBuild(t *testing.T) {
+	s := rolledBackScene(t)
+	s.wantVM("web", fields{"SpecGeneration": 4, "Spec.Priority": 7, "Runner.StorePath": "/nix/store/a"})
+}
+
+func TestRollbackToASmallerSpecReleasesMemoryOnceItRuns(t *testing.T) {
+	s := rolledBackScene(t)
+	host := s.VM("web").Placement.Node
+	s.wantReservedMemory(host, 1000)
+
+	s.reportBuilt(s.VM("web"), "/nix/store/a")
+	s.wantReservedMemory(host, 500)
+	s.wantVM("web", fields{"Placement.MemoryMib": 500})
+}
+
+func TestGenerationThatReturnsLeavesTheHistory(t *testing.T) {
+	s := rolledBackScene(t)
+	s.reportBuilt(s.VM("web"), "/nix/store/a")
+
+	var generations []uint32
+	for _, g := range s.History("web") {
+		generations = append(generations, g.SpecGeneration)
 	}
-	vm = s.reportBuilt(vm, "/nix/store/a")
-	if m := s.Node(vm.Placement.NodeId).Host.Allocated.MemoryMib; m != 500 || vm.Placement.MemoryMib != 500 {
-		t.Fatal("the memory of the spec before is still held:", m)
-	}
-	if h := s.History("web"); len(h) != 2 || h[0].SpecGeneration != 1 || h[1].SpecGeneration != 3 {
-		t.Fatal(h)
-	}
+	wantValues(t, generations, 1, 3)
 	s.refuseWith(rollbackCmd("web", 2), "spec generation 2 of the VM web does not exist")
+}
 
+func TestHistoryExceedsItsLimitOnlyByTheRunningAndTheLastBuiltGeneration(t *testing.T) {
+	s := rolledBackScene(t)
+	s.reportBuilt(s.VM("web"), "/nix/store/a")
+
+	// The rollbacks end at a generation that is built, but never runs. No later one is built.
 	for range 9 {
-		vm = s.accept(rollbackCmd("web", 0)).GetVm()
+		s.accept(&logv1.RollbackVMOp{Name: "web"})
 	}
 	for i := range 9 {
-		vm = s.accept(updateCmd("web", inlineSpec("{ b = "+string(rune('0'+i))+"; }", 500))).GetVm()
+		s.accept(updateCmd("web", inlineSpec(fmt.Sprintf("{ b = %d; }", i), 500)))
 	}
-	if h := s.History("web"); len(h) != record.CurrentLimits().Generations+2 { // and the one that runs, and the last built one
-		t.Fatal(len(h))
-	}
-	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	o := observationOf(s.VM("web"), 0)
-	o.Removed = true
-	s.sendReport(vm.Placement.Node, o)
-	if s.VM("web") != nil || len(s.History("web")) != 0 || s.referenceCount(lock1) != 0 || s.referenceCount(lock2) != 1 {
-		t.Fatal("a deleted VM left something", s.referenceCount(lock1), s.referenceCount(lock2))
-	}
+	wantThat(t, "the length of the history", len(s.History("web")), record.CurrentLimits().Generations+2)
+}
+
+func TestDeletedVMReleasesItsHistoryAndLockFiles(t *testing.T) {
+	s := rolledBackScene(t)
+	s.deleteAndAck("web")
+
+	wantEqual(t, s.VM("web"), nil)
+	wantList(t, s.History("web"))
+	wantThat(t, "the number of references to lock1", s.referenceCount(lock1), 0)
+	wantThat(t, "the number of references to lock2 (the cluster)", s.referenceCount(lock2), 1)
 }
 
 func TestInvalidUpdateChangesNothing(t *testing.T) {

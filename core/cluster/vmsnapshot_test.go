@@ -96,39 +96,45 @@ func TestSnapshotReservesSpaceUntilRemoved(t *testing.T) {
 	}
 }
 
-// A ready snapshot fails if its files are missing, unless it became ready after the keep list was
-// sent.
+func TestSnapshotMayLackFilesWhileItIsTaken(t *testing.T) {
+	s := snapshotScene(t)
+	uid := s.requestSnapshot("snap", "web").Uid
+	keepList := s.node("n1").Host.SnapshotRevision
+
+	s.reportKept(keepList, uid)
+	wantFields(t, s.Snapshot("snap"), fields{"State": snapCreating})
+	wantRule(t, "the report of the missing files needs an entry", s.AwaitsKeepListReport(s.id("n1"), keepList, []string{uid}), false)
+}
+
+func TestMissingFilesFromBeforeASnapshotWasReadyAreIgnored(t *testing.T) {
+	s := snapshotScene(t)
+	snapshot := s.requestSnapshot("snap", "web")
+	earlierKeepList := s.node("n1").Host.SnapshotRevision
+	s.reportResults("web", takenResult(snapshot))
+
+	s.reportKept(earlierKeepList, snapshot.Uid)
+	wantFields(t, s.Snapshot("snap"), fields{"State": snapReady})
+}
+
 func TestSnapshotWithMissingFilesFails(t *testing.T) {
 	s := snapshotScene(t)
-	own := s.reservedMiB("n1")
-	s.accept(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
-	uid := s.Snapshot("s").Uid
-	list := s.Node(1).Host.SnapshotRevision
-	s.reportKept(list, uid)
-	if p := s.Snapshot("s"); p.State != snapCreating || s.AwaitsKeepListReport(1, list, []string{uid}) {
-		t.Fatal("it is just being taken, and is missed", p)
-	}
-	s.reportSnapshots([]*logv1.SnapshotResult{{Uid: uid, Image: &logv1.SnapshotImage{SizeBytes: 1, Version: "7"}}})
-	s.reportKept(list, uid)
-	if p := s.Snapshot("s"); p.State != snapReady {
-		t.Fatal("what was said before it was there counts", p)
-	}
-	if !s.AwaitsKeepListReport(1, s.Revision(), []string{uid}) {
-		t.Error("nobody would be notified")
-	}
-	s.accept(&logv1.RestoreSnapshotOp{Name: "s"})
-	s.reportKept(s.Revision(), uid)
-	if s.VM("web").Restore != nil {
-		t.Error("its VM waits for what is not there, and has disks of its own")
-	}
-	if p := s.Snapshot("s"); p.State != snapFailed || !strings.Contains(text.Sentence(p.Message), "n1 does not have its files") {
-		t.Fatal(p)
-	}
-	s.reportKept(s.Node(1).Host.SnapshotRevision)
-	if s.reservedMiB("n1") != own {
-		t.Error("it takes room", s.reservedMiB("n1"))
-	}
-	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
+	uid := s.readySnapshot("snap").Uid
+	wantRule(t, "the report of the missing files needs an entry", s.AwaitsKeepListReport(s.id("n1"), s.index, []string{uid}), true)
+
+	s.reportKept(s.index, uid)
+	wantFields(t, s.Snapshot("snap"), fields{"State": snapFailed})
+	wantWords(t, s.Snapshot("snap").Message, "n1 does not have its files")
+}
+
+func TestSnapshotWithMissingFilesReleasesItsSpaceAfterTheCleanup(t *testing.T) {
+	s := snapshotScene(t)
+	withoutSnapshot := s.reservedMiB("n1")
+	uid := s.readySnapshot("snap").Uid
+	s.reportKept(s.index, uid)
+
+	s.confirmKeepList("n1")
+	s.wantReservedDisk("n1", withoutSnapshot)
+	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
 }
 
 // A failed snapshot keeps its record, and releases its space after the host's cleanup.
@@ -242,51 +248,44 @@ func TestCloneStartsOnHostOfSnapshot(t *testing.T) {
 	s.refuseWith(&logv1.RemoveNodeOp{Name: "n1"}, "n1")
 }
 
-// If the snapshot's host is lost, a replaced VM starts without the snapshot, with an event. A clone
-// has nothing else to start from, and waits.
-func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
-	for _, c := range []struct {
-		name, vm, reason, says string
-		loss                   blixardv1.OnHostLoss
-		gone                   bool
-	}{
-		{"replaced", "web", "NoHostFits", "no host can run it now", blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, true},
-		{"waits", "web", "HostLost", "the snapshot s from which it was to resume is there, too", blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, false},
-		{"clone", "clone", "NoHostFits", "the VM starts from the snapshot s, which only n1 has, and that host has not responded", blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			s := snapshotScene(t)
-			s.readySnapshot("s")
-			if c.vm == "clone" {
-				s.accept(&logv1.CloneSnapshotOp{Name: "s", Vm: "clone"})
-			} else {
-				s.accept(&logv1.RestoreSnapshotOp{Name: "s"})
-			}
-			vm := copyVM(s.VM(c.vm))
-			vm.Spec = clone(vm.Spec)
-			vm.Placement = clone(vm.Placement)
-			vm.Spec.OnHostLoss = c.loss
-			vm.Placement.Lease = map[bool]logv1.LeaseClass{true: logv1.LeaseClass_LEASE_CLASS_SHORT, false: logv1.LeaseClass_LEASE_CLASS_LONG}[c.loss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE]
-			s.lastTx().putRecord(vmKey(vm.Name), vm)
-			n := s.Node(1)
-			s.apply(&logv1.FenceOp{NodeId: 1, Epoch: n.Host.Epoch, Term: s.term, WaitedNs: 1 << 60})
-			vm = s.VM(c.vm)
-			if st := vm.Status; st.Reason != c.reason || !strings.Contains(text.Sentence(st.Message), c.says) {
-				t.Errorf("%v", st)
-			}
-			if (vm.Restore == nil) != c.gone {
-				t.Errorf("it is to go on from %v", vm.Restore)
-			}
-			told := false
-			s.Events(0, func(ev *logv1.Event) bool {
-				told = told || ev.Type == "RestoreLost"
-				return true
-			})
-			if told != c.gone {
-				t.Errorf("that it starts without the snapshot is told: %t", told)
-			}
-		})
-	}
+// fenceHostOf gives a VM of snapshotScene a policy and its lease, and then fences the only host.
+func (s *scene) fenceHostOf(vm string, policy blixardv1.OnHostLoss, lease logv1.LeaseClass) {
+	s.editVM(vm, fields{"Spec.OnHostLoss": policy, "Placement.Lease": lease})
+	s.fence("n1", epochFenced)
+}
+
+func TestReplacedVMGivesUpItsRestoreWhenTheHostIsLost(t *testing.T) {
+	s := snapshotScene(t)
+	s.readySnapshot("snap")
+	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
+
+	s.fenceHostOf("web", replace, leaseShort)
+	s.wantVM("web", fields{"Restore": nil, "Status.Reason": "NoHostFits"})
+	wantWords(t, s.VM("web").Status.Message, "no host can run it now")
+	s.wantEventCount("RestoreLost", 1)
+}
+
+func TestWaitingVMKeepsItsRestoreWhenTheHostIsLost(t *testing.T) {
+	s := snapshotScene(t)
+	s.readySnapshot("snap")
+	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
+
+	s.fenceHostOf("web", wait, leaseLong)
+	s.wantVM("web", fields{"Restore.Name": "snap", "Status.Reason": "HostLost"})
+	wantWords(t, s.VM("web").Status.Message, "the snapshot snap from which it was to resume is there, too")
+	s.wantEventCount("RestoreLost", 0)
+}
+
+// A clone has nothing else to start from, so it waits although its policy is to be replaced.
+func TestCloneWaitsForTheLostHostOfItsSnapshot(t *testing.T) {
+	s := snapshotScene(t)
+	s.readySnapshot("snap")
+	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "clone"})
+
+	s.fenceHostOf("clone", replace, leaseShort)
+	s.wantVM("clone", fields{"Restore.Name": "snap", "Status.Reason": "NoHostFits"})
+	wantWords(t, s.VM("clone").Status.Message, "the VM starts from the snapshot snap, which only n1 has, and that host has not responded")
+	s.wantEventCount("RestoreLost", 0)
 }
 
 // The loss of a snapshot is handled for every VM that starts from it.

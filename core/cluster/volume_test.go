@@ -79,53 +79,70 @@ func (s *scene) runsNewest(name string) {
 	s.sendReport(vm.Placement.Node, o)
 }
 
-// A volume is created on the host of its first VM, binds VMs to that host, and remains after the VM
-// is deleted.
+// mountedScene returns a scene in which the VM web on ant writes the ready volume data, of 300 MiB.
+func mountedScene(t *testing.T) *scene {
+	s := equippedScene(t)
+	s.addVolume("data", 300, "")
+	s.addVM("web", specWithVolumes("data"))
+	s.reconcileVolumes("ant")
+	return s
+}
+
 func TestDeleteVMKeepsVolumes(t *testing.T) {
-	s := storageScene(t)
-	s.accept(volumeOp("data", 300, ""))
-	if v := s.Volume("data"); v.NodeId != 0 || v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_WAITING {
-		t.Fatal(v)
-	}
-	s.accept(createCmd("web", specWithVolumes("data")))
-	v := s.Volume("data")
-	vm := s.VM("web")
-	host := vm.Placement.NodeId
-	if v.NodeId != host || vm.Placement.DiskMib != 0 || s.Node(host).Host.Allocated.DiskMib != 300 {
-		t.Fatal(v, vm.Placement, s.Node(host).Host.Allocated)
-	}
-	if !vmspec.WaitsForHost(vm.Spec) {
-		t.Fatal("it does not wait for its host", vm.Spec)
-	}
-	s.reportInventory(s.nameOf(host), 1)
-	if v = s.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY || !v.IsCreated() {
-		t.Fatal(v)
-	}
-	if a := s.assignmentFor(s.VM("web"), host); len(a.Volumes) != 1 || !a.Volumes[0].Volume.Created || a.Volumes[0].Disk != "data" {
-		t.Fatal(a.Volumes)
-	}
-	s.refuseWith(&logv1.DeleteVolumeOp{Name: "data"}, "the VM web uses the volume data")
-	s.refuseWith(createCmd("other", specWithVolumes("data")), "the VM web uses the volume data")
-	s.refuseWith(createCmd("other", specWithVolumes("data:ro")), "the VM web uses the volume data")
+	s := mountedScene(t)
 	s.deleteAndAck("web")
-	if s.VM("web") != nil || s.Volume("data") == nil {
-		t.Fatal("the VM is", s.VM("web"), "and the volume", s.Volume("data"))
+	wantEqual(t, s.VM("web"), nil)
+	wantFields(t, s.Volume("data"), fields{"Status.Phase": volumeReady, "IsDeleting": false})
+}
+
+func TestVolumeIsCreatedOnTheHostOfItsFirstVM(t *testing.T) {
+	s := mountedScene(t)
+	s.wantHost("web", "ant")
+	wantFields(t, s.Volume("data"), fields{"NodeId": s.id("ant"), "Status.Phase": volumeReady, "IsCreated": true})
+
+	assignment := s.assigned("ant", "web")
+	wantThat(t, "the number of assigned volumes", len(assignment.Volumes), 1)
+	wantFields(t, assignment, fields{"Volumes.0.Disk": "data", "Volumes.0.Volume.Created": true})
+}
+
+func TestVolumeReservesItsSpaceApartFromItsVM(t *testing.T) {
+	s := mountedScene(t)
+	s.wantReservedDisk("ant", 300)
+	s.wantVM("web", fields{"Placement.DiskMib": 0})
+}
+
+func TestVMWithAVolumeWaitsForItsHostByDefault(t *testing.T) {
+	s := mountedScene(t)
+	wantRule(t, "the VM waits for its host", vmspec.WaitsForHost(s.VM("web").Spec), true)
+}
+
+func TestWrittenVolumeIsRefusedToEveryoneElse(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		op   proto.Message
+	}{
+		{"it can't be deleted", &logv1.DeleteVolumeOp{Name: "data"}},
+		{"no other VM can write it", createCmd("other", specWithVolumes("data"))},
+		{"no other VM can read it", createCmd("other", specWithVolumes("data:ro"))},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			mountedScene(t).refuseWith(c.op, "the VM web uses the volume data")
+		})
 	}
-	s.accept(&logv1.CordonOp{Name: s.nameOf(host), Cordoned: true})
-	s.accept(createCmd("next", specWithVolumes("data")))
-	if p := s.VM("next").Placement; p != nil {
-		t.Fatal("placed away from its volume, or on a cordoned host:", p)
-	}
-	x, _ := s.Explain("next", 0)
-	if !strings.Contains(x.Summary, "which has its volume data") || !slices.ContainsFunc(x.Verdicts, func(v *logv1.Verdict) bool {
-		return v.NodeId != host && slices.Contains(v.Reasons, "is not "+s.Node(host).Name+", which has the VM's volume data")
-	}) {
-		t.Fatal(x)
-	}
-	s.accept(&logv1.CordonOp{Name: s.nameOf(host), Cordoned: false})
-	if s.VM("next").GetPlacement().GetNodeId() != host {
-		t.Fatal(s.VM("next"))
-	}
+}
+
+func TestNextVMOfAVolumeWaitsForTheHostOfThatVolume(t *testing.T) {
+	s := mountedScene(t)
+	s.deleteAndAck("web")
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+
+	s.addVM("next", specWithVolumes("data"))
+	s.wantHost("next", "")
+	wantWords(t, s.explanation("next").Summary, "which has its volume data")
+	s.wantReasons("next", 1, "is not ant, which has the VM's volume data")
+
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: false})
+	s.wantHost("next", "ant")
 }
 
 // A volume has one writer or several readers. A VM holds a volume while it may run with a spec that

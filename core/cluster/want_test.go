@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -169,4 +170,43 @@ func listOf[V any](seq iter.Seq[V]) []V {
 		break
 	}
 	return slices.Collect(seq)
+}
+
+// wantThat compares a value that has a description, such as "the number of events". A failure prints it.
+func wantThat[T comparable](t testingT, what string, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s is %v, want %v", what, got, want)
+	}
+}
+
+// wantWords checks that a message contains some words, after its markers are expanded.
+func wantWords(t testingT, message, words string) {
+	t.Helper()
+	got := text.Sentence(message)
+	if !strings.Contains(got, words) {
+		t.Errorf("got %q, want it to contain %q", got, words)
+	}
+}
+
+// wantErrorReason checks the reason of an error. An empty reason stands for no error.
+func wantErrorReason(t testingT, err *logv1.Error, reason string) {
+	t.Helper()
+	if reason == "" && err != nil {
+		t.Errorf("got the error %v, want none", err)
+	}
+	if reason != "" && err.GetReason() != reason {
+		t.Errorf("got the error %v, want one with the reason %s", err, reason)
+	}
+}
+
+// wantErrorField checks which field an error is about. An empty field stands for no error.
+func wantErrorField(t testingT, err *logv1.Error, field string) {
+	t.Helper()
+	if field == "" && err != nil {
+		t.Errorf("got the error %v, want none", err)
+	}
+	if field != "" && err.GetField() != field {
+		t.Errorf("got the error %v, want one about %s", err, field)
+	}
 }

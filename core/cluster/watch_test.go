@@ -89,53 +89,68 @@ func TestSinceReproducesState(t *testing.T) {
 	})
 }
 
-// Since fails instead of skipping changes that are no longer retained.
-func TestSinceReportsGaps(t *testing.T) {
-	s := singleNodeScene(t)
-	s.bootHost("n1")
-	w := newWatcher()
-	if err := w.catchUp(s.State); err != nil {
-		t.Fatal(err)
-	}
-	create := func(name string) { s.request(createOp(name, 64, 1)) }
-	remove := func(name string) {
-		vm := s.VM(name)
-		s.request(&logv1.DeleteVMOp{Name: name})
-		o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-		o.Removed = true
-		o.AssignmentRevision = s.VM(name).AssignmentRevision
-		s.sendReport("n1", o)
-	}
-	create("a")
-	remove("a")
-	if s.VM("a") != nil {
-		t.Fatal("it is still there")
-	}
-	if n, ok := s.Since(w.revision, false); !ok || len(n.Removed) != 1 || n.Removed[0].Name != "a" {
-		t.Fatal(n, ok)
-	}
-	s.retention.Removals = 100
+func TestSinceListsAVMThatWasCreatedAndDeletedAsRemoved(t *testing.T) {
+	s := newScene(t, "ant")
+	before := s.index
+	uid := s.addVM("web", imageSpec()).Uid
+	s.deleteAndAck("web")
+	wantEqual(t, s.VM("web"), nil)
+
+	delta, ok := s.Since(before, false)
+	wantRule(t, "the watch resumes", ok, true)
+	wantList(t, delta.Removed, &logv1.Removed{Kind: logv1.Kind_KIND_VM, Name: "web", Uid: uid, Revision: s.index})
+}
+
+// forgetfulScene returns a scene that keeps 20 removals and 2000 bytes of events, after 21 VMs came and went.
+func forgetfulScene(t *testing.T) *scene {
+	s := newScene(t, "ant")
+	s.retention.Removals = 20
 	s.retention.EventBytes = 2000
 	s.retention.EventAge = 1 << 62
-	for range s.retention.Removals {
-		create("b")
-		remove("b")
+	for range s.retention.Removals + 1 {
+		s.accept(createCmd("web", imageSpec()))
+		s.deleteAndAck("web")
 	}
-	if s.tombstoneCount != s.retention.Removals {
-		t.Fatalf("%d removals are kept", s.tombstoneCount)
+	return s
+}
+
+func TestRemovalsAndEventsAreDroppedAtTheirLimits(t *testing.T) {
+	s := forgetfulScene(t)
+	wantThat(t, "the number of kept removals", s.tombstoneCount, s.retention.Removals)
+	if s.eventBytes > s.retention.EventBytes {
+		t.Errorf("the events take %d bytes, want at most %d", s.eventBytes, s.retention.EventBytes)
 	}
-	if _, ok := s.Since(w.revision, false); ok {
-		t.Fatal("a removal was forgotten, and nobody says so")
+}
+
+func TestSinceFailsInsteadOfSkippingWhatWasDropped(t *testing.T) {
+	for _, c := range []struct {
+		name                               string
+		missesRemoval, withEvents, resumes bool
+	}{
+		{name: "a watch that would miss a removal fails", missesRemoval: true},
+		{name: "a watch that would miss events fails", withEvents: true},
+		{name: "a watch without events resumes at the dropped removal", resumes: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := forgetfulScene(t)
+			after := s.meta.RemovedFloor
+			if c.missesRemoval {
+				after--
+			}
+
+			_, ok := s.Since(after, c.withEvents)
+			wantRule(t, "the watch resumes", ok, c.resumes)
+		})
 	}
-	if _, ok := s.Since(s.meta.RemovedFloor, false); !ok {
-		t.Fatal("all since then is known")
-	}
-	if _, ok := s.Since(s.meta.RemovedFloor, true); ok {
-		t.Fatal("events were forgotten, and nobody says so")
-	}
-	if n, ok := s.Since(0, true); !ok || len(n.Events) == 0 || s.eventBytes > s.retention.EventBytes || len(n.Removed) != 0 {
-		t.Fatal("who begins is told all there is", len(n.Events), len(n.Removed), ok)
-	}
+}
+
+func TestNewWatchGetsTheKeptEventsAndNoRemovals(t *testing.T) {
+	s := forgetfulScene(t)
+	delta, ok := s.Since(0, true)
+	wantRule(t, "the watch begins", ok, true)
+	wantRule(t, "the watch gets events", len(delta.Events) > 0, true)
+	wantList(t, delta.Events, s.eventsAfter(0)...)
+	wantList(t, delta.Removed)
 }
 
 // A client that was away while thousands of VMs came and went has missed no event. Events that

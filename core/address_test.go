@@ -17,6 +17,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+const (
+	// startOfClone is a start number that no disk of an addressCluster has.
+	startOfClone = 7
+	// laterTerm is a term that no addressCluster reaches by its elections.
+	laterTerm = 50
+)
+
 // addressCluster is a test cluster that delivers messages by address and key, so that one id can run twice.
 type addressCluster struct {
 	t     *testing.T
@@ -103,6 +110,9 @@ func (s *addressCluster) stop(address string) *addressNode {
 	return s.at[address]
 }
 
+// reconnect continues a process that stop has returned, as if it had only been cut off.
+func (s *addressCluster) reconnect(n *addressNode) { s.at[n.node.cfg.Address] = n }
+
 func (s *addressCluster) step(n *addressNode, in Input) {
 	if n.err != nil {
 		return
@@ -176,18 +186,34 @@ func (s *addressCluster) expectMember(n *addressNode) {
 	s.t.Helper()
 	s.write()
 	s.run(3 * second)
-	r := s.record(n.node.id.Name)
-	st := n.node.Status()
-	if n.err != nil || r.Address != n.node.cfg.Address || r.Start != n.node.cfg.Seed || st.Wait != 0 || st.Applied != s.leader().node.Status().Applied {
-		s.t.Fatalf("the server at %s: %v, %+v, recorded as %v", n.node.cfg.Address, n.err, st, r)
-	}
+
+	server := "the server at " + n.node.cfg.Address
+	recorded := s.record(n.node.id.Name)
+	status := n.node.Status()
+	expectEqual(s.t, "the error of "+server, n.err, nil)
+	expectEqual(s.t, "the wait of "+server, waitNames[status.Wait], "none")
+	expectEqual(s.t, "the recorded address of "+server, recorded.Address, n.node.cfg.Address)
+	expectEqual(s.t, "the recorded start of "+server, recorded.Start, n.node.cfg.Seed)
+	expectEqual(s.t, "the applied index of "+server, status.Applied, s.leader().node.Status().Applied)
 }
 
+var waitNames = map[Wait]string{
+	0:                "none",
+	WaitsForAnswer:   "WaitsForAnswer",
+	WaitsForQuorum:   "WaitsForQuorum",
+	WaitsForCommit:   "WaitsForCommit",
+	WaitsForOriginal: "WaitsForOriginal",
+}
+
+// expectWait checks that a server waits for a reason, and has taken no part in Raft.
 func (s *addressCluster) expectWait(n *addressNode, want Wait) {
 	s.t.Helper()
-	if st := n.node.Status(); st.Wait != want || st.Leading || n.err != nil || n.countSent(isRaftMessage) > 0 {
-		s.t.Fatalf("want the wait %d: %+v, %v, %d Raft messages", want, st, n.err, n.countSent(isRaftMessage))
-	}
+	server := "the server at " + n.node.cfg.Address
+	status := n.node.Status()
+	expectEqual(s.t, "the error of "+server, n.err, nil)
+	expectEqual(s.t, "the wait of "+server, waitNames[status.Wait], waitNames[want])
+	expectEqual(s.t, server+" leads", status.Leading, false)
+	expectEqual(s.t, "the Raft messages of "+server, n.countSent(isRaftMessage), 0)
 }
 
 func (s *addressCluster) expectRefused(n *addressNode) {
@@ -212,6 +238,18 @@ func (n *addressNode) countSent(is func(Message) bool) (count int) {
 	return count
 }
 
+// addressesOfSent returns the address of each sent message of a kind.
+func (n *addressNode) addressesOfSent(is func(Message) bool) (addresses []string) {
+	for _, m := range n.sent {
+		if is(m) {
+			addresses = append(addresses, m.Address)
+		}
+	}
+	return addresses
+}
+
+func (n *addressNode) startNumber() uint64 { return n.node.server.startNumber() }
+
 func (n *addressNode) lastIndex() uint64 {
 	last, _ := n.node.server.log.LastIndex()
 	return last
@@ -225,20 +263,49 @@ func serverListEnvelope(d *logv1.ServerList) *logv1.Envelope {
 	return &logv1.Envelope{Body: &logv1.Envelope_ServerList{ServerList: d}}
 }
 
-func TestEachStartIsRecordedOnce(t *testing.T) {
+// restart replaces the process at an address with a new one, and lets it run for 3 s.
+func (s *addressCluster) restart(address string) *addressNode {
+	n := s.start(s.stop(address), Config{Address: address})
+	s.run(3 * second)
+	return n
+}
+
+func TestEachStartIsRecordedWithOneEntry(t *testing.T) {
 	s := newAddressCluster(t, 3)
+
 	for range 3 {
 		before := s.leader().lastIndex()
-		c := s.start(s.stop("c"), Config{Address: "c"})
-		s.run(3 * second)
-		entries := s.leader().lastIndex() - before
-		numbers := c.node.server.starts.numbers
-		if entries != 1 || len(numbers) != 2 || c.countSent(isHello) != 2 {
-			t.Fatalf("%d entries, %d Hellos, numbers %v", entries, c.countSent(isHello), numbers)
-		}
+		c := s.restart("c")
+
+		expectEqual(t, "the entries for one start", s.leader().lastIndex()-before, 1)
 		s.expectMember(c)
 	}
-	s.expectMember(s.at["a"])
+}
+
+func TestLeaderRecordsItsOwnStart(t *testing.T) {
+	s := newAddressCluster(t, 3)
+	s.expectMember(s.leader())
+}
+
+func TestRestartedServerSendsEachOtherServerOneHello(t *testing.T) {
+	s := newAddressCluster(t, 3)
+
+	for range 3 {
+		c := s.restart("c")
+		expectEqual(t, "the recipients of Hellos", c.addressesOfSent(isHello), []string{"a", "b"})
+	}
+}
+
+func TestServerDropsStartNumbersBeforeTheRecordedOne(t *testing.T) {
+	s := newAddressCluster(t, 3)
+
+	for range 3 {
+		recorded := s.record("c").Start
+		c := s.restart("c")
+
+		hello := c.sent[slices.IndexFunc(c.sent, isHello)].Envelope.GetHello()
+		expectEqual(t, "the start numbers in the Hello", hello.Starts, []uint64{recorded, c.startNumber()})
+	}
 }
 
 func TestMovedServerIsAdmitted(t *testing.T) {
@@ -257,47 +324,112 @@ func TestMovedServerIsAdmitted(t *testing.T) {
 	}
 }
 
-func TestMovedServerWaitsThroughRestartsWithoutQuorum(t *testing.T) {
-	s := newAddressCluster(t, 3)
-	b := s.stop("b")
-	n := s.stop("c")
-	for range 4 {
-		n = s.start(n, Config{Address: "x"})
-		s.run(6 * second)
-		s.expectWait(n, WaitsForQuorum)
-	}
-	a := s.stop("a")
-	s.run(3 * second)
-	s.expectWait(n, WaitsForAnswer)
-	if hellos := n.countSent(isHello); hellos != 2*18 {
-		t.Errorf("%d Hellos to two servers in 9 s", hellos)
-	}
-	s.start(a, Config{Address: "a"})
-	s.start(b, Config{Address: "b"})
-	s.leader()
-	s.run(1900 * milli) // a new leader gives the original time to respond
-	if s.record("c").Address != "c" {
-		t.Error("the move is recorded at once")
-	}
-	s.expectMember(n)
+// moveWithoutQuorum stops b, and moves c to the address x. So a is alone, and can't record the move.
+func moveWithoutQuorum(t *testing.T) (s *addressCluster, b, moved *addressNode) {
+	s = newAddressCluster(t, 3)
+	b = s.stop("b")
+	moved = s.start(s.stop("c"), Config{Address: "x"})
+	s.run(6 * second)
+	return s, b, moved
 }
 
-func TestLostAdmissionStrandsNoServer(t *testing.T) {
-	s := newAddressCluster(t, 3)
+func TestRestartDoesNotEndTheWaitForQuorum(t *testing.T) {
+	s, _, moved := moveWithoutQuorum(t)
+	s.expectWait(moved, WaitsForQuorum)
+
+	for range 3 {
+		s.expectWait(s.restart("x"), WaitsForQuorum)
+	}
+}
+
+func TestMovedServerWaitsForAnswerOnceAllOthersAreGone(t *testing.T) {
+	s, _, moved := moveWithoutQuorum(t)
+
+	s.stop("a")
+	s.run(3 * second)
+
+	s.expectWait(moved, WaitsForAnswer)
+}
+
+func TestWaitingServerRepeatsItsHellosAtEachInterval(t *testing.T) {
+	const (
+		intervals    = 6
+		otherServers = 2
+	)
+	s, _, _ := moveWithoutQuorum(t)
+	moved := s.restart("x") // the first process has met a as the leader, and sends it a second Hello
+
+	moved.sent = nil
+	s.run(intervals * helloInterval)
+	expectEqual(t, "the Hellos while a answers", moved.countSent(isHello), intervals*otherServers)
+
+	s.stop("a")
+	moved.sent = nil
+	s.run(intervals * helloInterval)
+	expectEqual(t, "the Hellos while no server answers", moved.countSent(isHello), intervals*otherServers)
+}
+
+func TestNewLeaderGivesTheOriginalTimeToRespond(t *testing.T) {
+	s, b, _ := moveWithoutQuorum(t)
+
+	s.start(b, Config{Address: "b"})
+	s.leader() // waits for the election
+	s.run(contactTimeout - 100*milli)
+
+	expectEqual(t, "the recorded address of the moved server", s.record("c").Address, "c")
+}
+
+func TestMovedServerIsAdmittedAfterRestartsWithoutQuorum(t *testing.T) {
+	s, b, moved := moveWithoutQuorum(t)
+	for range 3 {
+		moved = s.restart("x")
+	}
+
+	s.start(s.stop("a"), Config{Address: "a"})
+	s.start(b, Config{Address: "b"})
+	s.leader() // waits for the election
+	s.run(contactTimeout)
+
+	s.expectMember(moved)
+}
+
+// moveWithLostAdmission moves c to the address x with --moved. For 10 s, the network loses each snapshot that would admit it.
+func moveWithLostAdmission(t *testing.T) (s *addressCluster, moved *addressNode) {
+	s = newAddressCluster(t, 3)
 	s.drop = func(_ *addressNode, m Message) bool { return hasSnapshot(m) }
 	s.at["a"].sent = nil
-	n := s.start(s.stop("c"), Config{Address: "x", Moved: true})
+
+	moved = s.start(s.stop("c"), Config{Address: "x", Moved: true})
 	s.run(10 * second)
-	s.expectWait(n, WaitsForCommit)
-	if sent := s.at["a"].countSent(hasSnapshot); sent != 2 || s.record("c").Address != "x" {
-		t.Fatalf("%d snapshots for %v", sent, s.record("c"))
-	}
-	s.drop = func(from *addressNode, m Message) bool { return isHello(m) }
+
+	expectEqual(t, "the recorded address of the moved server", s.record("c").Address, "x")
+	return s, moved
+}
+
+func TestConfirmationDoesNotReplaceLostAdmission(t *testing.T) {
+	s, moved := moveWithLostAdmission(t)
+	s.expectWait(moved, WaitsForCommit)
+}
+
+func TestLeaderRepeatsLostAdmission(t *testing.T) {
+	s, _ := moveWithLostAdmission(t)
+
+	// The first snapshot follows contactTimeout, and the second one admissionRetry later.
+	expectEqual(t, "the recipients of snapshots", s.at["a"].addressesOfSent(hasSnapshot), []string{"x", "x"})
+}
+
+// The cluster has recorded a start that the server has never applied. Its disk must keep that number, or it would count as an outdated clone.
+func TestServerWithLostAdmissionCanRestartAndMoveAgain(t *testing.T) {
+	s, _ := moveWithLostAdmission(t)
+
+	// Each of these starts adds a number to the disk, and the cluster records none of them.
+	s.drop = func(_ *addressNode, m Message) bool { return isHello(m) }
 	for range 3 {
-		n = s.start(n, Config{Address: "x"})
+		s.start(s.stop("x"), Config{Address: "x"})
 		s.run(second)
 	}
 	s.drop = nil
+
 	s.expectMember(s.start(s.stop("x"), Config{Address: "y"}))
 }
 
@@ -351,26 +483,61 @@ func TestCloneGetsWhatTheOriginalHasAcknowledged(t *testing.T) {
 	s.expectMember(n)
 }
 
-func TestOriginalStopsCountingBeforeTheCommit(t *testing.T) {
-	s := newAddressCluster(t, 3)
-	a := s.at["a"]
-	original := s.stop("c")
+// uncommittedClone is a cluster whose leader a has an entry for a clone of c, and no quorum to commit it.
+// The server b is cut off, and the original c is connected.
+type uncommittedClone struct {
+	*addressCluster
+	b, original, clone *addressNode
+	committed          uint64 // the index before the entry of the clone
+}
+
+func newUncommittedClone(t *testing.T) *uncommittedClone {
+	s := &uncommittedClone{addressCluster: newAddressCluster(t, 3)}
+
+	// The original is cut off until it counts as gone.
+	s.original = s.stop("c")
 	s.run(3 * second)
-	b := s.stop("b")
-	before := a.lastIndex()
-	n := s.start(original, Config{Address: "x"})
-	s.run(100 * milli * 3)
-	s.at["c"] = original
-	for range 2 {
+
+	// The leader proposes the clone before it notices the loss of b.
+	s.b = s.stop("b")
+	s.committed = s.at["a"].lastIndex()
+	s.clone = s.start(s.original, Config{Address: "x"})
+	s.run(300 * milli)
+
+	s.reconnect(s.original)
+	return s
+}
+
+// Rule 2. Otherwise a and the original would be a majority.
+func TestOriginalCompletesNoQuorumOnceItsCloneIsProposed(t *testing.T) {
+	forEachCase(t, map[string]func(*uncommittedClone){
+		"the original acknowledges no entry":                       func(*uncommittedClone) {},
+		"the original gives no vote after a restart of the leader": func(s *uncommittedClone) { s.restart("a") },
+	}, func(t *testing.T, disturb func(*uncommittedClone)) {
+		s := newUncommittedClone(t)
+
+		disturb(s)
 		s.run(5 * second)
-		if st := a.node.Status(); a.lastIndex() != before+1 || original.lastIndex() != before || st.Committed != before || st.Leading {
-			t.Fatalf("after %d, the logs end at %d and %d: %+v", before, a.lastIndex(), original.lastIndex(), st)
-		}
-		a = s.start(a, Config{Address: "a"})
-	}
+
+		a := s.at["a"]
+		expectEqual(t, "the last index of a", a.lastIndex(), s.committed+1)
+		expectEqual(t, "the last index of the original", s.original.lastIndex(), s.committed)
+		expectEqual(t, "the commit index of a", a.node.Status().Committed, s.committed)
+		expectEqual(t, "a leads", a.node.Status().Leading, false)
+	})
+}
+
+func TestProposedCloneIsAdmittedWhenTheQuorumReturns(t *testing.T) {
+	s := newUncommittedClone(t)
+	s.run(5 * second)
+	s.restart("a")
+
+	// For contactTimeout after a Hello of the original, a would send the admission to the old address.
 	s.stop("c")
-	s.at["b"] = b
-	s.expectMember(n)
+	s.run(contactTimeout)
+	s.reconnect(s.b)
+
+	s.expectMember(s.clone)
 }
 
 func TestCloneDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
@@ -408,38 +575,108 @@ func TestMovedServerFindsMovedLeader(t *testing.T) {
 	s.expectMember(s.start(e, Config{Address: "y"}))
 }
 
-func TestAllServersMoveWithConfirmation(t *testing.T) {
-	for _, addresses := range [][]string{{"x"}, {"x", "y", "z"}} {
-		s := newAddressCluster(t, len(addresses))
-		s.join("stays", false)
-		s.join("moves", false)
-		for i, address := range addresses {
-			s.start(s.stop("abc"[i:i+1]), Config{Address: address, ServerAddresses: addresses})
+// totalMove gives all servers new addresses at once, so no quorum can record them.
+type totalMove struct {
+	addresses []string
+	wantWait  Wait
+}
+
+var totalMoves = map[string]totalMove{
+	"one server":    {addresses: []string{"x"}, wantWait: WaitsForAnswer},
+	"three servers": {addresses: []string{"x", "y", "z"}, wantWait: WaitsForQuorum},
+}
+
+// begin returns a cluster with the hosts "stays" and "moves", whose servers have run at their new addresses for 3 s.
+func (m totalMove) begin(t *testing.T) *addressCluster {
+	s := newAddressCluster(t, len(m.addresses))
+	s.join("stays", false)
+	s.join("moves", false)
+
+	oldAddresses := []string{"a", "b", "c"}
+	for i, address := range m.addresses {
+		s.start(s.stop(oldAddresses[i]), Config{Address: address, ServerAddresses: m.addresses})
+	}
+	s.run(3 * second)
+	return s
+}
+
+// confirm restarts the servers with --moved.
+func (m totalMove) confirm(s *addressCluster) {
+	for _, address := range m.addresses {
+		s.start(s.stop(address), Config{Address: address, ServerAddresses: m.addresses, Moved: true})
+	}
+}
+
+// complete confirms the move, moves one host too, and gives the hosts time to find the servers.
+func (m totalMove) complete(s *addressCluster) {
+	m.confirm(s)
+	s.start(s.stop("moves"), Config{Address: "moved", ServerAddresses: m.addresses})
+	s.run(70 * second)
+}
+
+func TestServersThatAllMoveWaitWithoutConfirmation(t *testing.T) {
+	forEachCase(t, totalMoves, func(t *testing.T, move totalMove) {
+		s := move.begin(t)
+
+		for _, address := range move.addresses {
+			s.expectWait(s.at[address], move.wantWait)
 		}
-		s.run(3 * second)
-		for _, address := range addresses {
-			s.expectWait(s.at[address], min(Wait(len(addresses)), WaitsForQuorum))
-			s.start(s.at[address], Config{Address: address, ServerAddresses: addresses, Moved: true})
-		}
-		s.run(1900 * milli) // the others get time to refuse
-		s.expectWait(s.at["x"], min(Wait(len(addresses)), WaitsForQuorum))
-		moves := s.start(s.stop("moves"), Config{Address: "moved", ServerAddresses: addresses})
-		for _, address := range addresses {
+	})
+}
+
+func TestConfirmedMoveLeavesTheOthersTimeToRefuse(t *testing.T) {
+	forEachCase(t, totalMoves, func(t *testing.T, move totalMove) {
+		s := move.begin(t)
+
+		move.confirm(s)
+		s.run(contactTimeout - 100*milli)
+
+		s.expectWait(s.at["x"], move.wantWait)
+	})
+}
+
+func TestConfirmationAdmitsServersThatAllMove(t *testing.T) {
+	forEachCase(t, totalMoves, func(t *testing.T, move totalMove) {
+		s := move.begin(t)
+
+		move.confirm(s)
+
+		for _, address := range move.addresses {
 			s.expectMember(s.at[address])
 		}
-		s.run(60 * second)
-		for _, host := range []*addressNode{s.at["stays"], moves} {
-			if st := host.node.Status(); !st.Granted || st.Servers[0].Address != "x" || s.record(st.Identity.Name).Address != st.Identity.Address {
-				t.Errorf("servers at %v: %+v", addresses, st)
-			}
+	})
+}
+
+// The leader calls the host that has stayed. The host that has moved tries its configured addresses.
+func TestHostsFindServersThatHaveAllMoved(t *testing.T) {
+	forEachCase(t, totalMoves, func(t *testing.T, move totalMove) {
+		s := move.begin(t)
+
+		move.complete(s)
+
+		for name, address := range map[string]string{"stays": "stays", "moves": "moved"} {
+			status := s.at[address].node.Status()
+			expectEqual(t, "the host that "+name+" has a lease", status.Granted, true)
+			expectEqual(t, "the first server of the host that "+name, status.Servers[0].Address, "x")
+			expectEqual(t, "the recorded address of the host that "+name, s.record(name).Address, address)
+			expectEqual(t, "the own address of the host that "+name, status.Identity.Address, address)
 		}
-		moves.sent = nil
+	})
+}
+
+func TestSearchEndsOnceHostsHaveFoundMovedServers(t *testing.T) {
+	forEachCase(t, totalMoves, func(t *testing.T, move totalMove) {
+		s := move.begin(t)
+		move.complete(s)
+
+		s.at["moved"].sent = nil
 		s.leader().sent = nil
 		s.run(10 * second)
-		if moves.countSent(isHello)+s.at["stays"].countSent(isHello)+s.leader().countSent(isServerList) > 0 {
-			t.Error("the search continues")
-		}
-	}
+
+		expectEqual(t, "the Hellos of the host that has moved", s.at["moved"].countSent(isHello), 0)
+		expectEqual(t, "the Hellos of the host that has stayed", s.at["stays"].countSent(isHello), 0)
+		expectEqual(t, "the calls of the leader", s.leader().countSent(isServerList), 0)
+	})
 }
 
 // The others get no Hello until the start is durable, so they could not have refused a clone.
@@ -460,84 +697,149 @@ func TestOnlyNodeMovesWithoutConfirmation(t *testing.T) {
 	s.expectMember(s.start(s.stop("a"), Config{Address: "x"}))
 }
 
-func TestHostsSwapAddresses(t *testing.T) {
-	s := newAddressCluster(t, 1)
+// claimTakenAddress stops the hosts g at "left" and h at "right". It then starts g at "right", which is still recorded for h.
+func claimTakenAddress(t *testing.T) (s *addressCluster, h *addressNode) {
+	s = newAddressCluster(t, 1)
 	s.join("g", false)
 	s.join("h", false)
-	g := s.stop("g")
-	h := s.stop("h")
-	s.start(g, Config{Address: "h"})
+	s.start(s.stop("g"), Config{Address: "left"})
+	s.start(s.stop("h"), Config{Address: "right"})
 	s.run(15 * second)
+
+	h = s.stop("right")
+	s.start(s.stop("left"), Config{Address: "right"})
+	s.run(15 * second)
+	return s, h
+}
+
+func TestHostAtTakenAddressIsRecordedWithoutAddress(t *testing.T) {
+	s, _ := claimTakenAddress(t)
+
+	expectEqual(t, "the recorded address of g", s.record("g").Address, "")
+	expectEqual(t, "the recorded address of h", s.record("h").Address, "right")
+}
+
+func TestHostAtTakenAddressCausesNoFurtherEntries(t *testing.T) {
+	s, _ := claimTakenAddress(t)
 	before := s.leader().lastIndex()
+
 	s.run(5 * second)
-	if s.record("g").Address != "" || s.record("h").Address != "h" || s.leader().lastIndex() != before {
-		t.Fatalf("%v, %v", s.record("g"), s.record("h"))
-	}
-	s.start(h, Config{Address: "g"})
-	s.run(5 * second)
-	if s.record("g").Address != "h" || s.record("h").Address != "g" {
-		t.Errorf("%v, %v", s.record("g"), s.record("h"))
-	}
+
+	expectEqual(t, "the new entries", s.leader().lastIndex()-before, 0)
 }
 
-func TestLeaderCallsHostThatMissesRenewals(t *testing.T) {
-	s := newAddressCluster(t, 1)
-	s.join("h", false)
-	a := s.at["a"]
-	h := s.stop("h")
-	a.sent = nil
-	s.run(46 * second)
-	if a.countSent(isServerList) != 10 {
-		t.Errorf("%d calls", a.countSent(isServerList))
-	}
-	moved := []*logv1.Node{{Id: 1, Key: "a", Address: "x", Server: logv1.ServerState_SERVER_STATE_VOTER}}
-	s.step(h, Tick{})
-	for i, d := range []*logv1.ServerList{{LeaderId: 1, Revision: 99}, {Servers: moved, Revision: 99}, {Servers: moved, LeaderId: 1, Revision: 99}} {
-		s.now += 100 * milli
-		if sent := s.deliver(a, h, serverListEnvelope(d), nil); (len(sent) == 1 && sent[0].Address == "x") != (i == 2) {
-			t.Errorf("%v: the host sends %v", d, sent)
-		}
-	}
+func TestTakenAddressIsRecordedOnceItsOwnerHasMoved(t *testing.T) {
+	s, h := claimTakenAddress(t)
+
+	s.start(h, Config{Address: "left"})
+	s.run(5 * second)
+
+	expectEqual(t, "the recorded address of g", s.record("g").Address, "right")
+	expectEqual(t, "the recorded address of h", s.record("h").Address, "left")
 }
 
-// The host rejects the calls of a leader that has joined after its last contact.
-func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
+func TestLeaderKeepsCallingHostThatIsSuspect(t *testing.T) {
+	const wantCalls = 10
 	s := newAddressCluster(t, 1)
 	s.join("h", false)
-	h := s.stop("h")
+	leader := s.leader()
+
+	// A call is due at the first tick after one and a half renewal intervals.
+	renewal := int64(leader.node.State().Settings().RenewMs) * milli
+	callInterval := renewal*3/2 + 100*milli
+
+	s.stop("h")
+	leader.sent = nil
+	s.run(wantCalls * callInterval)
+
+	expectEqual(t, "the host is suspect", s.record("h").Host.Suspect, true)
+	expectEqual(t, "the calls", leader.countSent(isServerList), wantCalls)
+}
+
+// returnToUnknownLeader starts a host whose only stored server has moved, and has become a follower. The
+// host rejects the calls of the leader, because that server has joined after the host's last contact.
+func returnToUnknownLeader(t *testing.T) (s *addressCluster, follower, host *addressNode) {
+	s = newAddressCluster(t, 1)
+	s.join("h", false)
+	host = s.stop("h")
+
 	s.join("b", true)
 	s.join("c", true)
 	s.run(10 * second)
-	s.expectMember(s.start(s.stop("a"), Config{Address: "x"}))
-	h = s.start(h, Config{Address: "h"})
+	follower = s.start(s.stop("a"), Config{Address: "x"})
+	s.expectMember(follower)
+
+	follower.sent = nil
+	host = s.start(host, Config{Address: "h"})
 	s.run(60 * second)
-	if !h.node.Status().Granted || s.leader() == s.at["x"] {
-		t.Fatalf("%+v", h.node.Status())
-	}
-	s.at["x"].sent = nil
-	s.run(20 * second)
-	if s.at["x"].countSent(isServerList) > 0 {
-		t.Error("the calls continue")
-	}
+
+	expectEqual(t, "the moved server leads", follower.node.Status().Leading, false)
+	return s, follower, host
 }
 
-func TestRequestsForAnotherDiskAreIgnored(t *testing.T) {
-	s := newAddressCluster(t, 3)
+func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
+	_, follower, host := returnToUnknownLeader(t)
+
+	called := slices.Compact(follower.addressesOfSent(isServerList))
+	expectEqual(t, "the nodes that the follower has called", called, []string{"h"})
+	expectEqual(t, "the host has a lease", host.node.Status().Granted, true)
+}
+
+func TestFollowerStopsCallingHostThatHasReturned(t *testing.T) {
+	s, follower, _ := returnToUnknownLeader(t)
+
+	follower.sent = nil
+	s.run(2 * followerCallInterval)
+
+	expectEqual(t, "the calls", follower.countSent(isServerList), 0)
+}
+
+// addressedKinds are the Raft messages that leaders and candidates address to a start number (rule 2).
+var addressedKinds = map[string]raftpb.MessageType{
+	"append":    raftpb.MsgApp,
+	"heartbeat": raftpb.MsgHeartbeat,
+	"snapshot":  raftpb.MsgSnap,
+	"handover":  raftpb.MsgTimeoutNow,
+	"vote":      raftpb.MsgVote,
+	"pre-vote":  raftpb.MsgPreVote,
+}
+
+// answersAfterRestart stops all servers, and starts c at an address. It returns the number of c's answers to a message of a later term.
+func (s *addressCluster) answersAfterRestart(address string, kind raftpb.MessageType, toStart uint64) int {
 	a := s.stop("a")
-	c := s.stop("c")
 	s.stop("b")
-	for _, kind := range []raftpb.MessageType{raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap, raftpb.MsgTimeoutNow, raftpb.MsgVote, raftpb.MsgPreVote} {
-		for number, want := range map[uint64]bool{c.node.cfg.Seed: true, 7: false, 0: false} {
-			sent := s.deliver(a, s.start(c, Config{Address: "c"}), &logv1.Envelope{ToStart: number}, &raftpb.Message{Type: &kind, Term: proto.Uint64(50)})
-			if len(sent) > 0 != want {
-				t.Errorf("%v for the start %d: %d answers", kind, number, len(sent))
-			}
-		}
-		n := s.start(c, Config{Address: "x"})
-		if sent := s.deliver(a, n, &logv1.Envelope{ToStart: c.node.cfg.Seed}, &raftpb.Message{Type: &kind, Term: proto.Uint64(50)}); len(sent) > 0 {
-			t.Errorf("a waiting server answers %v for the original", kind)
-		}
-	}
+	c := s.start(s.stop("c"), Config{Address: address})
+
+	message := &raftpb.Message{Type: &kind, Term: proto.Uint64(laterTerm)}
+	return len(s.deliver(a, c, &logv1.Envelope{ToStart: toStart}, message))
+}
+
+func TestServerAnswersMessageForEarlierStartOfItsDisk(t *testing.T) {
+	forEachCase(t, addressedKinds, func(t *testing.T, kind raftpb.MessageType) {
+		s := newAddressCluster(t, 3)
+		earlierStart := s.at["c"].startNumber()
+
+		expectAtLeast(t, "the answers", s.answersAfterRestart("c", kind, earlierStart), 1)
+	})
+}
+
+func TestServerIgnoresMessageForStartThatItsDiskLacks(t *testing.T) {
+	forEachCase(t, map[string]uint64{"the start of a clone": startOfClone, "no start": 0}, func(t *testing.T, toStart uint64) {
+		forEachCase(t, addressedKinds, func(t *testing.T, kind raftpb.MessageType) {
+			s := newAddressCluster(t, 3)
+
+			expectEqual(t, "the answers", s.answersAfterRestart("c", kind, toStart), 0)
+		})
+	})
+}
+
+func TestWaitingServerIgnoresMessageForTheOriginal(t *testing.T) {
+	forEachCase(t, addressedKinds, func(t *testing.T, kind raftpb.MessageType) {
+		s := newAddressCluster(t, 3)
+		startOfOriginal := s.at["c"].startNumber()
+
+		expectEqual(t, "the answers", s.answersAfterRestart("x", kind, startOfOriginal), 0)
+	})
 }
 
 func TestOnlyCurrentLeaderChangesItsRoute(t *testing.T) {
@@ -577,18 +879,36 @@ func TestHelloChangesTheRouteOnlyForCurrentDisk(t *testing.T) {
 	}
 }
 
-func TestHostCannotRecordOrRefuseStarts(t *testing.T) {
-	s := newAddressCluster(t, 1)
-	s.join("h", false)
-	a := s.at["a"]
-	h := s.at["h"]
-	before := a.lastIndex()
-	s.deliver(h, a, helloEnvelope(&logv1.Hello{Address: "x", Starts: []uint64{0, 7}}), nil)
-	s.deliver(h, a, helloEnvelope(&logv1.Hello{}), &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), Term: proto.Uint64(50)})
-	s.deliver(h, a, serverListEnvelope(&logv1.ServerList{Revision: 99, Start: 7}), nil)
-	if a.err != nil || a.lastIndex() != before || a.node.Leads() == 0 {
-		t.Errorf("%v, %+v", a.err, a.node.Status())
+// Each message would have an effect if a server had sent it.
+func TestLeaderIgnoresHostThatActsAsServer(t *testing.T) {
+	type forgery struct {
+		envelope *logv1.Envelope
+		raft     *raftpb.Message
 	}
+
+	forEachCase(t, map[string]forgery{
+		"a Hello with start numbers causes no entry": {
+			envelope: helloEnvelope(&logv1.Hello{Address: "x", Starts: []uint64{0, startOfClone}}),
+		},
+		"a later term beside a Hello does not depose the leader": {
+			envelope: helloEnvelope(&logv1.Hello{}),
+			raft:     &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), Term: proto.Uint64(laterTerm)},
+		},
+		"a ServerList with another start does not stop the leader as outdated": {
+			envelope: serverListEnvelope(&logv1.ServerList{Revision: 99, Start: startOfClone}),
+		},
+	}, func(t *testing.T, c forgery) {
+		s := newAddressCluster(t, 1)
+		s.join("h", false)
+		leader := s.leader()
+		before := leader.lastIndex()
+
+		s.deliver(s.at["h"], leader, c.envelope, c.raft)
+
+		expectEqual(t, "the error of the leader", leader.err, nil)
+		expectEqual(t, "the new entries", leader.lastIndex()-before, 0)
+		expectEqual(t, "the server still leads", leader.node.Leads() != 0, true)
+	})
 }
 
 func TestOlderStateDoesNotRefuseServer(t *testing.T) {

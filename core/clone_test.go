@@ -25,36 +25,56 @@ func (v *testCluster) eventsOfType(kind string) (list []*logv1.Event) {
 	return list
 }
 
-// Two boots of one host that send heartbeats alternately are two machines. The second is refused, with one
-// event. A reboot is not mistaken for a clone.
-func TestClonedHostIsRefusedWithEvent(t *testing.T) {
-	v := newThreeNodes(t)
-	host := v.nodeIDs()[2]
-	for range 20 {
-		v.heartbeatFromBoot(host, "a clone")
-		v.runFor(second)
+// clonedNodes returns the node of each HostCloned event.
+func (v *testCluster) clonedNodes() (names []string) {
+	for _, event := range v.eventsOfType("HostCloned") {
+		names = append(names, event.Node)
 	}
-	if list := v.eventsOfType("HostCloned"); len(list) != 1 || list[0].Node != "n3" {
-		t.Fatalf("events of clones: %v", list)
-	}
-	if h := v.nodes[1].node.View().Node(host).Host; h.BootId != "boot" || h.Epoch != 1 || h.Suspect {
-		t.Fatalf("the clone disturbed its original: %v", h)
-	}
-	v.heartbeatFromBoot(host, "another clone")
-	v.runFor(5 * second)
-	v.heartbeatFromBoot(host, "another clone")
-	v.runFor(second)
-	if list := v.eventsOfType("HostCloned"); len(list) != 2 {
-		t.Fatalf("events of two clones: %v", list)
-	}
+	return names
+}
 
-	other := v.nodeIDs()[1]
-	v.cut[other] = true // a reboot: the first boot stops sending heartbeats
-	for range 10 {
-		v.heartbeatFromBoot(other, "the next boot")
+// runOtherBoot sends a heartbeat from another boot of a host once a second, for 20 s.
+func (v *testCluster) runOtherBoot(host, boot string) {
+	for range 20 {
+		v.heartbeatFromBoot(v.byName(v.t, host), boot)
 		v.runFor(second)
 	}
-	if list := v.eventsOfType("HostCloned"); len(list) != 2 {
-		t.Fatalf("a reboot was taken for a clone: %v", list)
-	}
+}
+
+// Two boots of one host that send heartbeats alternately are two machines.
+func TestCloneOfHostCausesOneEvent(t *testing.T) {
+	v := newThreeNodes(t)
+
+	v.runOtherBoot("n3", "a clone")
+
+	expectEqual(t, "the nodes of the HostCloned events", v.clonedNodes(), []string{"n3"})
+}
+
+func TestSecondCloneOfHostCausesAnotherEvent(t *testing.T) {
+	v := newThreeNodes(t)
+
+	v.runOtherBoot("n3", "a clone")
+	v.runOtherBoot("n3", "another clone")
+
+	expectEqual(t, "the nodes of the HostCloned events", v.clonedNodes(), []string{"n3", "n3"})
+}
+
+func TestCloneOfHostDoesNotDisturbTheOriginal(t *testing.T) {
+	v := newThreeNodes(t)
+
+	v.runOtherBoot("n3", "a clone")
+
+	host := v.nodes[1].node.View().NodeByName("n3").Host
+	expectEqual(t, "the boot that owns the epoch", host.BootId, "boot")
+	expectEqual(t, "the epoch", host.Epoch, 1)
+	expectEqual(t, "the host is suspect", host.Suspect, false)
+}
+
+func TestRebootedHostIsNotTakenForClone(t *testing.T) {
+	v := newThreeNodes(t)
+
+	v.cut[v.byName(t, "n2")] = true // the first boot sends no more heartbeats
+	v.runOtherBoot("n2", "the next boot")
+
+	expectEqual(t, "the nodes of the HostCloned events", v.clonedNodes(), nil)
 }

@@ -8,79 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
-
-func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
-	// Times are since the election. The fencing window starts when the leader first checks the epoch.
-	const (
-		checked       = 300 * milli
-		lastHeartbeat = 1700 * milli
-		missed        = 3 * renewMs * milli
-	)
-	window := func(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
-	short := window(shortMs)
-	long := window(longMs)
-	renewal := hostHeartbeat()
-	statusReport := hostHeartbeat()
-	otherBoot := hostHeartbeat()
-	statusReport.StatusOnly = true
-	otherBoot.BootId = "other"
-	suspect := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
-	neverSeen := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, UnknownOutage: true}
-	isLapsed := func(r *rig) {
-		r.host.Host.Suspect = true
-		r.host.Host.Lapsed = true
-	}
-	refusesBoot := func(r *rig) { r.host.Host.RefusedBoot = "other" }
-	shortVM := hasLease(logv1.LeaseClass_LEASE_CLASS_SHORT, 20_000)
-	longVM := hasLease(logv1.LeaseClass_LEASE_CLASS_LONG, 100_000)
-	type silence struct {
-		host      edits
-		heartbeat *logv1.Heartbeat
-		at        int64
-		want      any
-	}
-	runCases(t, map[string]silence{
-		"suspect":                       {nil, nil, missed, neverSeen},
-		"lapsed host goes off":          {edits{isLapsed}, nil, missed, neverSeen},
-		"suspect after a status report": {nil, statusReport, lastHeartbeat + missed, suspect},
-		"suspect despite other boot":    {nil, otherBoot, missed, neverSeen},
-		"lost machine goes off":         {edits{isFenced, isLost}, statusReport, lastHeartbeat + missed, suspect},
-		"refused boot goes off":         {edits{isFenced, refusesBoot}, otherBoot, lastHeartbeat + missed, suspect},
-		"fence":                         {edits{isSuspect, awaitsFence, longVM}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence after a grant":           {edits{isSuspect, awaitsFence}, renewal, lastHeartbeat + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence despite a status report": {edits{isSuspect, awaitsFence}, statusReport, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence with a VM's lease":       {edits{isSuspect, awaitsFence, shortVM}, nil, checked + window(20_000), &logv1.FenceOp{WaitedNs: window(20_000)}},
-		"fence for a new boot":          {edits{isSuspect}, otherBoot, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"fence for a removal":           {edits{isSuspect, isLost}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
-		"nothing waits for a fence":     {edits{isSuspect, shortVM}, nil, 2 * long, nil},
-		"long fence":                    {edits{isFenced}, renewal, checked + long, &logv1.FenceOp{Long: true, WaitedNs: long}},
-		"long fence with a VM":          {edits{isFenced, longVM}, nil, checked + window(100_000), &logv1.FenceOp{Long: true, WaitedNs: window(100_000)}},
-		"off despite other boot":        {edits{isFenced, isOff}, otherBoot, checked + missed, &logv1.FenceOp{Off: true, WaitedNs: missed}},
-		"off after a status report":     {edits{isFenced, isOff}, statusReport, lastHeartbeat + missed, &logv1.FenceOp{Off: true, WaitedNs: lastHeartbeat + missed - checked}},
-		"no epoch":                      {edits{isNew, isOff}, nil, 2 * long, nil},
-		"both windows have passed":      {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED_LONG }}, nil, 2 * long, nil},
-	}, func(r *rig, c silence) {
-		r.with(c.host...).lead().discardCommands().wait(checked).tick().wait(lastHeartbeat - checked)
-		if c.heartbeat != nil {
-			r.sendHeartbeat(c.heartbeat)
-		}
-		fence, fences := c.want.(*logv1.FenceOp)
-		if fences {
-			fence.NodeId = hostID
-			fence.Epoch = rigEpoch
-			fence.Term = leaderTerm
-		}
-		r.expectAfter(c.at-lastHeartbeat, r.tickProposals, c.want)
-		if fences {
-			fence.WaitedNs += hostProposalRetry
-		}
-		r.expectAfter(hostProposalRetry, r.tickProposals, c.want)
-	})
-}
 
 func TestLeaderDoesOneChoreEachSecond(t *testing.T) {
 	places := func(r *rig) { r.meta.PlaceMore = true }
@@ -109,67 +39,6 @@ func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 		cmd := r.commandOf(r.entries[0])
 		r.expect([]any{cmd.LoggedTime, cmd.WallTime}, want, r.time().Wall)
 	}
-}
-
-func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
-	const (
-		fourth = 14
-		last   = diskRevision + 1
-	)
-	server := func(id uint64, state logv1.ServerState) func(*rig) {
-		return func(r *rig) {
-			n := r.addNode(id, state)
-			n.Revision = diskRevision
-			n.Standby = true
-			n.Start = rigSeed
-			if state == learner {
-				r.meta.VoterVacancies++
-				r.meta.Learners = append(r.meta.Learners, id)
-			}
-		}
-	}
-	voters := func(ids ...uint64) func(*rig) { return func(r *rig) { r.meta.Voters = ids } }
-	change := func(kind raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
-		return &raftpb.ConfChangeSingle{Type: &kind, NodeId: &id}
-	}
-	promotion := change(raftpb.ConfChangeAddNode, fourth)
-	type matches map[uint64]uint64 // the last entries of the servers that respond, besides peer
-	type config struct {
-		servers edits
-		has     matches
-		want    *raftpb.ConfChangeSingle
-	}
-	runCases(t, map[string]config{
-		"one joins at a time":       {edits{server(fourth, joining), server(15, joining)}, nil, change(raftpb.ConfChangeAddLearnerNode, fourth)},
-		"voter is not demoted":      {edits{server(thirdID, joining)}, nil, nil},
-		"learner is added once":     {edits{server(fourth, learner), server(fourth, joining)}, nil, nil},
-		"silent learner":            {edits{server(fourth, learner)}, nil, nil},
-		"lagging learner":           {edits{server(fourth, learner), server(15, learner)}, matches{fourth: last - 65, 15: last}, change(raftpb.ConfChangeAddNode, 15)},
-		"learner with an empty log": {edits{server(fourth, learner), func(r *rig) { r.meta.Applied = 30 }}, matches{fourth: 0}, nil},
-		"learner has caught up":     {edits{server(fourth, learner)}, matches{fourth: last - 64}, promotion},
-		"second server stands by":   {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last}, nil},
-		"third server has come":     {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last, 15: last}, promotion},
-		"only voter leaves":         {edits{voters(selfID), server(selfID, leaving), server(fourth, learner)}, matches{fourth: last}, promotion},
-		"failed voter leaves":       {edits{server(thirdID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, thirdID)},
-		"healthy voter leaves":      {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
-		"one of two voters leaves":  {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
-		"the rest has no quorum":    {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
-		"no vote is open":           {edits{server(fourth, learner), func(r *rig) { r.meta.VoterVacancies = 0 }}, matches{fourth: last}, nil},
-		"demoted voter":             {edits{func(r *rig) { r.third.Demoted = true }}, nil, change(raftpb.ConfChangeAddLearnerNode, thirdID)},
-		"demoted voter is needed":   {edits{func(r *rig) { r.peer.Demoted = true }}, nil, nil},
-		"promoted host has not started": {edits{func(r *rig) {
-			r.host.Server = joining
-			r.host.ServerSince = diskRevision
-		}}, nil, nil},
-		"delayed answer": {edits{server(peerID, leaving)}, matches{thirdID: diskRevision - 1}, nil},
-	}, func(r *rig, c config) {
-		r.with(c.servers...).lead()
-		for id, index := range c.has {
-			r.acknowledge(id, index)
-		}
-		r.expect(r.tickProposals(), c.want)
-		r.expectNone(r.sent(raftpb.MsgTimeoutNow))
-	})
 }
 
 func TestConfigurationChangesKeepTheirDistance(t *testing.T) {

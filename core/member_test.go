@@ -9,26 +9,45 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A server that was added but never started must not become a voter, or the cluster would lose its
-// quorum. The only voter must not be removed in its favour either.
-func TestUnstartedServerDoesNotVote(t *testing.T) {
-	v := newTestCluster(t)
-	b, err := Bootstrap(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, BootstrapConfig{}, v.currentTime())
-	if err != nil {
-		t.Fatal(err)
+func addServerCommand(name string) *logv1.Command {
+	op := &logv1.AddNodeOp{Name: name, Address: name, Server: true, MaxClusterVersion: 1}
+	return &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}}
+}
+
+func removeNodeCommand(name string) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name}}}
+}
+
+// voterNames returns the voters in the state of n1.
+func (v *testCluster) voterNames() (names []string) {
+	state := v.nodes[1].node.View()
+	for _, id := range state.Meta().Voters {
+		names = append(names, state.Node(id).GetName())
 	}
-	v.addNode(1, b)
+	return names
+}
+
+// With these servers as voters, the cluster would lose its quorum.
+func TestUnstartedServersDoNotVote(t *testing.T) {
+	v := bootstrapped(t)
+
+	v.mustDo(1, addServerCommand("n2"))
+	v.mustDo(1, addServerCommand("n3"))
 	v.runFor(5 * second)
-	resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, MaxClusterVersion: 1}}})
-	if resp.Error != nil {
-		t.Fatal(resp.Error)
-	}
-	// n2 never comes.
-	v.doCommand(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}})
+
+	expectEqual(t, "the voters", v.voterNames(), []string{"n1"})
+}
+
+func TestOnlyVoterIsNotRemovedInFavourOfUnstartedServer(t *testing.T) {
+	v := bootstrapped(t)
+	v.mustDo(1, addServerCommand("n2"))
+
+	response := v.doCommand(1, removeNodeCommand("n1"))
 	v.runFor(5 * second)
-	if st := v.nodes[1].node.Status(); !st.Leading {
-		t.Fatalf("%+v", st)
-	}
+
+	expectEqual(t, "the reason of the refusal", response.GetError().GetReason(), "OnlyVoter")
+	expectEqual(t, "the voters", v.voterNames(), []string{"n1"})
+	expectEqual(t, "n1 leads", v.nodes[1].node.Status().Leading, true)
 }
 
 // A server that is removed before the leader has made it a learner leaves no trace.
@@ -53,36 +72,42 @@ func TestUnstartedServerCanBeRemoved(t *testing.T) {
 	}
 }
 
-// Delayed messages from a failed voter must not count towards the quorum that remains after a
-// removal.
-func TestServerRemovalIgnoresDelayedMessages(t *testing.T) {
-	v := newThreeNodes(t)
+// removeHealthyVoterBesideFailedOne cuts n3 off, and requests the removal of n2. Without n2, the leader n1 would have no quorum.
+func removeHealthyVoterBesideFailedOne(t *testing.T) (v *testCluster, failed uint64) {
+	v = newThreeNodes(t)
 	v.runFor(5 * second)
-	ids := v.nodeIDs()
-	leader := v.nodes[ids[0]].node
-	if !leader.Status().Leading {
-		t.Fatal("another leads")
-	}
+	expectEqual(t, "the id of the leader", v.nodes[1].node.Status().Leader, 1)
+
+	failed = v.byName(t, "n3")
+	v.cut[failed] = true
+	v.mustDo(1, removeNodeCommand("n2"))
+	return v, failed
+}
+
+func TestDelayedAnswersOfFailedVoterPermitNoRemoval(t *testing.T) {
+	v, failed := removeHealthyVoterBesideFailedOne(t)
+	leader := v.nodes[1].node
 	term := leader.Status().Term
-	commit := uint64(1)
-	kind := raftpb.MsgHeartbeatResp
-	v.cut[ids[2]] = true
-	if resp := v.doCommand(ids[0], &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}}); resp.Error != nil {
-		t.Fatal(resp.Error)
-	}
+
+	// An answer to a heartbeat acknowledges no entry, so n3 may have sent it before it failed. Raft still counts n3 as active.
 	for range 20 {
 		v.runFor(second / 2)
-		v.stepNode(ids[0], Receive{Envelope: &logv1.Envelope{ClusterId: "c", Generation: 1, From: ids[2], To: ids[0]}, Raft: &raftpb.Message{
-			Type: &kind, From: &ids[2], To: &ids[0], Term: &term, Commit: &commit,
-		}})
+		v.stepNode(1, Receive{
+			Envelope: &logv1.Envelope{ClusterId: "c", Generation: 1, From: failed, To: 1},
+			Raft:     &raftpb.Message{Type: raftpb.MsgHeartbeatResp.Enum(), From: &failed, To: new(uint64(1)), Term: &term},
+		})
 	}
-	if voters := leader.server.state.Meta().Voters; len(voters) != 3 || !leader.Status().Leading {
-		t.Fatalf("n2 was let go, and the voters %v have no quorum", voters)
-	}
-	// The server comes back, and then the other may go.
-	v.cut[ids[2]] = false
+
+	expectEqual(t, "the voters", v.voterNames(), []string{"n1", "n2", "n3"})
+	expectEqual(t, "n1 leads", leader.Status().Leading, true)
+}
+
+func TestRemovalOfHealthyVoterProceedsWhenFailedOneReturns(t *testing.T) {
+	v, failed := removeHealthyVoterBesideFailedOne(t)
 	v.runFor(10 * second)
-	if voters := leader.server.state.Meta().Voters; len(voters) != 2 {
-		t.Fatalf("n2 stays: %v", voters)
-	}
+
+	v.cut[failed] = false
+	v.runFor(10 * second)
+
+	expectEqual(t, "the voters", v.voterNames(), []string{"n1", "n3"})
 }

@@ -95,7 +95,19 @@ func (v *testCluster) addNode(id uint64, b Batch) {
 	v.openNode(id)
 }
 
-func (v *testCluster) openNode(id uint64) {
+// usualFacts returns the facts of each host of a testCluster.
+func usualFacts() *logv1.HostFacts {
+	return &logv1.HostFacts{
+		Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
+		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
+		HoldsForks:  true,
+		Freezes:     true,
+	}
+}
+
+func (v *testCluster) openNode(id uint64) { v.openNodeWithFacts(id, usualFacts()) }
+
+func (v *testCluster) openNodeWithFacts(id uint64, facts *logv1.HostFacts) {
 	w := v.nodes[id]
 	w.opened = recording{cfg: Config{Seed: id<<32 + uint64(v.now), BootID: "boot"}, image: v.diskImage(w), at: v.currentTime()}
 	n, err := Open(w.opened.cfg, w.opened.image, w.opened.at)
@@ -103,12 +115,7 @@ func (v *testCluster) openNode(id uint64) {
 		v.t.Fatal(err)
 	}
 	w.node = n
-	inv := Observed{Inventory: true, Facts: &logv1.HostFacts{
-		Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
-		HoldsForks:  true,
-		Freezes:     true,
-	}}
+	inv := Observed{Inventory: true, Facts: facts}
 	for _, r := range w.vms {
 		inv.Reports = append(inv.Reports, r)
 	}
@@ -285,6 +292,9 @@ func (v *testCluster) readVM(id uint64, name string) *logv1.VM {
 	return r.VMDetails.VM
 }
 
+var threeNodeNames = []string{"n1", "n2", "n3"}
+
+// newThreeNodes starts three servers that are also hosts. n1 has the id 1, and leads.
 func newThreeNodes(t *testing.T) *testCluster {
 	v := newTestCluster(t)
 	id := Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true, Host: true}
@@ -313,39 +323,66 @@ func newThreeNodes(t *testing.T) *testCluster {
 	return v
 }
 
-func TestThreeNodesRunVMs(t *testing.T) {
-	v := newThreeNodes(t)
-	if st := v.nodes[1].node.Status(); len(v.nodes[1].node.server.state.Meta().Voters) != 3 {
-		t.Fatalf("not three voters: %+v, %v", st, v.nodes[1].node.server.state.Meta())
+// mustDo is doCommand for a command that must succeed.
+func (v *testCluster) mustDo(id uint64, cmd *logv1.Command) {
+	v.t.Helper()
+	if resp := v.doCommand(id, cmd); resp.Error != nil {
+		v.t.Fatalf("%v: got the error %v, want success", cmd, resp.Error)
 	}
-	seen := map[uint64]bool{}
+}
+
+// createSixVMs creates vm0 to vm5, through each of three servers in turn, and gives them time to start.
+func (v *testCluster) createSixVMs() (vms []*logv1.VM) {
+	v.t.Helper()
 	for i := range 6 {
-		seen[v.createVM(v.nodeIDs()[i%3], fmt.Sprintf("vm%d", i)).Placement.NodeId] = true
-	}
-	if len(seen) != 3 {
-		t.Fatalf("placed on %v", seen)
+		vms = append(vms, v.createVM(v.nodeIDs()[i%3], fmt.Sprint("vm", i)))
 	}
 	v.runFor(second)
-	for i := range 6 {
-		vm := v.readVM(v.nodeIDs()[i%3], fmt.Sprintf("vm%d", i))
-		if vm.Status.Phase != logv1.Phase_PHASE_RUNNING {
-			t.Fatalf("%s: %v", vm.Name, vm.Status)
-		}
+	return vms
+}
+
+func TestVMsAreSpreadOverAllHosts(t *testing.T) {
+	v := newThreeNodes(t)
+
+	var hosts []uint64
+	for _, vm := range v.createSixVMs() {
+		hosts = append(hosts, vm.Placement.NodeId)
 	}
-	a := v.nodes[v.nodeIDs()[0]].node.View()
-	for _, id := range v.nodeIDs() {
-		if b := v.nodes[id].node.View(); a.Revision() != b.Revision() || a.Hash() != b.Hash() {
-			t.Errorf("node %d: %d %x, want %d %x", id, b.Revision(), b.Hash(), a.Revision(), a.Hash())
-		}
+
+	slices.Sort(hosts)
+	expectEqual(t, "the hosts with VMs", slices.Compact(hosts), v.nodeIDs())
+}
+
+func TestVMRunsWhicheverServerHasCreatedIt(t *testing.T) {
+	v := newThreeNodes(t)
+
+	for i, vm := range v.createSixVMs() {
+		server := v.nodeIDs()[i%3]
+		expectEqual(t, "the phase of "+vm.Name, v.readVM(server, vm.Name).GetStatus().GetPhase(), logv1.Phase_PHASE_RUNNING)
 	}
-	resp := v.doCommand(v.nodeIDs()[2], &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
-	if resp.Error != nil {
-		t.Fatal(resp.Error)
+}
+
+func TestFollowersReachTheStateOfTheLeader(t *testing.T) {
+	v := newThreeNodes(t)
+
+	v.createSixVMs()
+
+	want := v.nodes[v.byName(t, "n1")].node.View()
+	for _, name := range []string{"n2", "n3"} {
+		got := v.nodes[v.byName(t, name)].node.View()
+		expectEqual(t, "the revision of "+name, got.Revision(), want.Revision())
+		expectEqual(t, "the hash of the state of "+name, got.Hash(), want.Hash())
 	}
+}
+
+func TestVMDeletedThroughOneFollowerIsGoneOnAnother(t *testing.T) {
+	v := newThreeNodes(t)
+	v.createSixVMs()
+
+	v.mustDo(v.byName(t, "n3"), &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
 	v.runFor(2 * second)
-	if vm := v.readVM(v.nodeIDs()[1], "vm0"); vm != nil {
-		t.Fatalf("still there: %v", vm)
-	}
+
+	expectEqual(t, "vm0 on n2", v.readVM(v.byName(t, "n2"), "vm0"), nil)
 }
 
 func TestReplayReproducesOutputs(t *testing.T) {
@@ -404,20 +441,26 @@ func TestRestartFromDiskKeepsVMs(t *testing.T) {
 	}
 }
 
-// The changes of one entry can't be divided, however much larger than a batch they are.
-func TestLargeEntrySurvivesRestart(t *testing.T) {
+// specOfSize returns the spec of a NixOS VM whose only module has a size in bytes.
+func specOfSize(size int) *blixardv1.VMSpec {
+	text := "{ }"
+	text += strings.Repeat(" ", size-len(text))
+
+	module := &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: text}}
+	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{module}}}}
+}
+
+// The state is written in batches of FlushBytes, but the changes of one entry can't be divided.
+func TestEntryLargerThanBatchSurvivesRestart(t *testing.T) {
 	v := newThreeNodes(t)
-	nixos := &blixardv1.Nixos{}
-	for range 4 {
-		nixos.Modules = append(nixos.Modules, &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", record.CurrentLimits().FlushBytes/4-3)}})
-	}
-	op := &logv1.CreateVMOp{Name: "large", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: nixos}}}
-	if resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: op}}); resp.Error != nil {
-		t.Fatal(resp.Error)
-	}
+	large := &logv1.CreateVMOp{Name: "large", Spec: specOfSize(record.CurrentLimits().FlushBytes)}
+	v.mustDo(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: large}})
 	v.runFor(2 * second)
+
+	// The large entry must not keep a later one from the disk either.
 	v.createVM(1, "later")
 	v.runFor(2 * second)
+
 	for _, id := range v.nodeIDs() {
 		v.nodes[id].node = nil
 	}
@@ -425,8 +468,9 @@ func TestLargeEntrySurvivesRestart(t *testing.T) {
 		v.openNode(id)
 	}
 	v.runFor(10 * second)
-	if v.readVM(1, "large") == nil {
-		t.Error("the VM is gone")
+
+	for _, name := range []string{"large", "later"} {
+		expectEqual(t, "the VM "+name+" exists after the restart", v.readVM(1, name) != nil, true)
 	}
 }
 

@@ -3,23 +3,29 @@ package core
 import (
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func TestRestartedDaemonReportsNewFacts(t *testing.T) {
-	v := newThreeNodes(t)
-	id := v.nodeIDs()[1]
-	v.openNode(id)
-	f := &logv1.HostFacts{
-		Capacity:    &logv1.Resources{Vcpus: 2, MemoryMib: 2048, DiskMib: 10000},
-		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}},
-	}
-	v.nodes[id].node.host.facts = f // as if its inventory had found this
-	v.runFor(10 * second)
-	if n := v.nodes[1].node.View().Node(id); n.Host.Facts.HoldsForks || n.Host.Facts.Capacity.Vcpus != 2 {
-		t.Fatalf("the state still has the old facts: %v", n.Host.Facts)
-	}
+func TestFactsOfRestartedDaemonReplaceTheRecordedOnes(t *testing.T) {
+	forEachCase(t, map[string]func(*logv1.HostFacts){
+		"a smaller capacity is recorded": func(f *logv1.HostFacts) { f.Capacity.Vcpus /= 2 },
+		"a lost capability is dropped":   func(f *logv1.HostFacts) { f.HoldsForks = false },
+	}, func(t *testing.T, change func(*logv1.HostFacts)) {
+		v := newThreeNodes(t)
+		host := v.byName(t, "n2")
+		want := usualFacts()
+		change(want)
+
+		v.openNodeWithFacts(host, proto.CloneOf(want))
+		v.runFor(10 * second)
+
+		got := v.nodes[1].node.View().Node(host).Host.Facts
+		if !proto.Equal(got, want) {
+			t.Errorf("the recorded facts: got %v, want %v", got, want)
+		}
+	})
 }
 
 // Raft drops proposals during a transfer of the leadership, so the report must wait until the transfer has failed.

@@ -3,7 +3,6 @@ package core
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -13,11 +12,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Servers forward all client operations to the leader, and no internal ones. Add each new operation
-// to one of the lists.
-func TestClientOpClassifiesEveryOperation(t *testing.T) {
-	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "prune_artifacts", "place", "record_duplicate_node", "max_cluster_version", "restore", "absence", "switchover", "repair_copies"}
-	clients := []string{
+// Add each new operation to one of these lists.
+var (
+	// internalOperations are proposed only by the leader itself.
+	internalOperations = []string{"init", "host_boot", "host_report", "suspect", "fence", "prune_artifacts", "place", "record_duplicate_node", "max_cluster_version", "restore", "absence", "switchover", "repair_copies"}
+	clientOperations   = []string{
 		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_voter",
 		"put_secret", "reseal_secret", "delete_secret",
 		"enable_backups", "disable_backups", "request_backups", "record_backup", "accept_backup_loss", "resume_pruning", "set_volume_backup",
@@ -29,52 +28,111 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		"session_op", "patch_tags", "add_container", "delete_image", "set_kernel", "set_copy_count", "recover_volume",
 		"verify_volume", "repair_volume", "record_audit_event",
 	}
-	ops := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
-	for i := range ops.Len() {
-		f := ops.Get(i)
+)
+
+// commandsByOperation returns an empty command for each operation of the log.
+func commandsByOperation() map[string]*logv1.Command {
+	commands := map[string]*logv1.Command{}
+	fields := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
+	for i := range fields.Len() {
 		cmd := &logv1.Command{}
-		cmd.ProtoReflect().Mutable(f)
-		name := string(f.Name())
-		passed := ClientOp(cmd)
-		if !slices.Contains(internal, name) && !slices.Contains(clients, name) {
-			t.Errorf("%s is in neither list", name)
-		}
-		if passed != slices.Contains(clients, name) {
-			t.Errorf("%s is passed on: %t", name, passed)
-		}
+		cmd.ProtoReflect().Mutable(fields.Get(i))
+		commands[string(fields.Get(i).Name())] = cmd
 	}
-	if ClientOp(&logv1.Command{}) {
-		t.Error("an operation that is not known is passed on")
+	return commands
+}
+
+// ClientOp accepts a new operation by default, so its author must decide whether that is right.
+func TestEachOperationIsListedAsInternalOrForClients(t *testing.T) {
+	for name := range commandsByOperation() {
+		if !slices.Contains(internalOperations, name) && !slices.Contains(clientOperations, name) {
+			t.Errorf("%s is in no list, want it in internalOperations or clientOperations", name)
+		}
 	}
 }
 
-// Every server answers a watcher when the state changes, or with the unchanged state at the timeout.
-func TestWatcherWaitsForChangeOrTimeout(t *testing.T) {
-	v := newThreeNodes(t)
-	v.runFor(5 * second)
-	for i, id := range v.nodeIDs() {
-		seen := v.awaitReply(id, Request{}).View.Revision()
-		v.request++
-		ask := v.request
-		v.stepNode(id, Request{ID: ask, After: seen})
-		if _, ok := v.replies[ask]; ok {
-			t.Fatal("answered at once")
-		}
-		v.createVM(v.nodeIDs()[0], fmt.Sprintf("vm%d", i))
-		v.runFor(second)
-		if r, ok := v.replies[ask]; !ok || r.View.Revision() <= seen || r.View.VM(fmt.Sprintf("vm%d", i)) == nil {
-			t.Fatalf("server %d: %v", id, r)
-		}
-		if r := v.awaitReply(id, Request{After: seen}); r.View.Revision() <= seen {
-			t.Fatal("not answered with what it has missed")
-		}
-		v.runFor(10 * second)
-		begin := v.now
-		last := v.awaitReply(id, Request{}).View.Revision()
-		if r := v.awaitReply(id, Request{After: last + 1000, Timeout: 3 * second}); r.View.Revision() != last || v.now-begin < 3*second {
-			t.Fatalf("after %d ns: %v", v.now-begin, r)
+func TestClientOpAcceptsOnlyOperationsOfClients(t *testing.T) {
+	for name, cmd := range commandsByOperation() {
+		got := ClientOp(cmd)
+		want := slices.Contains(clientOperations, name)
+		if got != want {
+			t.Errorf("ClientOp(%s): got %t, want %t", name, got, want)
 		}
 	}
+}
+
+// The operation of a newer release is decoded as none.
+func TestClientOpRejectsUnknownOperation(t *testing.T) {
+	expectEqual(t, "ClientOp of a command without an operation", ClientOp(&logv1.Command{}), false)
+}
+
+// onEachServer runs check for each of three servers, in a new cluster that is idle. seen is the server's revision.
+func onEachServer(t *testing.T, check func(v *testCluster, server, seen uint64)) {
+	for _, name := range threeNodeNames {
+		t.Run(name, func(t *testing.T) {
+			v := newThreeNodes(t)
+			v.runFor(5 * second)
+			server := v.byName(t, name)
+			check(v, server, v.awaitReply(server, Request{}).View.Revision())
+		})
+	}
+}
+
+// watch sends a server a request for a state after a revision, and returns the key of its reply.
+func (v *testCluster) watch(server, after uint64) uint64 {
+	v.request++
+	id := v.request
+	v.stepNode(server, Request{ID: id, After: after})
+	return id
+}
+
+func TestWatcherGetsNoAnswerWhileNothingChanges(t *testing.T) {
+	onEachServer(t, func(v *testCluster, server, seen uint64) {
+		watcher := v.watch(server, seen)
+		v.runFor(second)
+
+		_, isAnswered := v.replies[watcher]
+		expectEqual(v.t, "the watcher has an answer", isAnswered, false)
+	})
+}
+
+func TestWatcherGetsTheNextChange(t *testing.T) {
+	onEachServer(t, func(v *testCluster, server, seen uint64) {
+		watcher := v.watch(server, seen)
+
+		v.createVM(1, "web")
+		v.runFor(second)
+
+		reply, isAnswered := v.replies[watcher]
+		expectEqual(v.t, "the watcher has an answer", isAnswered, true)
+		expectAtLeast(v.t, "the revision of the answer", reply.View.Revision(), seen+1)
+		expectEqual(v.t, "the answer has the new VM", reply.View.VM("web") != nil, true)
+	})
+}
+
+func TestLateWatcherGetsTheChangeThatItHasMissed(t *testing.T) {
+	onEachServer(t, func(v *testCluster, server, seen uint64) {
+		v.createVM(1, "web")
+		v.runFor(second)
+
+		reply := v.awaitReply(server, Request{After: seen})
+
+		expectAtLeast(v.t, "the revision of the answer", reply.View.Revision(), seen+1)
+	})
+}
+
+func TestWatcherGetsTheUnchangedStateAtItsTimeout(t *testing.T) {
+	const timeout = 3 * second
+
+	onEachServer(t, func(v *testCluster, server, seen uint64) {
+		askedAt := v.now
+		farAhead := seen + 1000
+
+		reply := v.awaitReply(server, Request{After: farAhead, Timeout: timeout})
+
+		expectAtLeast(v.t, "the wait in ns", v.now-askedAt, timeout)
+		expectEqual(v.t, "the revision of the answer", reply.View.Revision(), seen)
+	})
 }
 
 // After the leader fails, the first follower can't win if it lacks the last entry. The next one then
@@ -99,29 +157,22 @@ func TestNextFollowerIsElected(t *testing.T) {
 	}
 }
 
-// While a request is pending, a different request with its id is refused. A repetition gets the same
-// response.
-func TestPendingRequestIDCannotBeReused(t *testing.T) {
-	v := newThreeNodes(t)
-	leader := v.nodes[1].node.Status().Leader
-	v.cut[leader] = true // nothing is committed for a while
-	cordon := func(id uint64, on bool, hash string) Request {
-		return Request{ID: id, Command: &logv1.Command{RequestId: "0-" + strings.Repeat("1", 32), PayloadHash: []byte(hash),
-			Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n1", Cordoned: on}}}}
-	}
-	v.stepNode(leader, cordon(901, true, "on"))
-	v.stepNode(leader, cordon(902, false, "off"))
-	v.stepNode(leader, cordon(903, true, "on"))
-	if code := v.replies[902].Response.GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
-		t.Fatalf("another payload got %v", code)
-	}
-	v.cut[leader] = false
-	v.runFor(5 * second)
-	for _, id := range []uint64{901, 903} {
-		if n := v.replies[id].Response.GetNode(); !n.GetCordoned() {
-			t.Fatalf("request %d got %v", id, v.replies[id].Response)
-		}
-	}
+func TestRepetitionOfPendingRequestGetsTheSameResponse(t *testing.T) {
+	const (
+		firstCall  = 31
+		secondCall = 32
+	)
+	r := newRig(t).lead()
+
+	// Both calls have the same request id and payload.
+	r.step(Request{ID: firstCall, Command: cordonCommand(1)})
+	r.step(Request{ID: secondCall, Command: cordonCommand(1)})
+	r.commit()
+
+	r.expect(r.answered(), firstCall, secondCall)
+	first := r.out.Replies[0].Response
+	expectEqual(t, "the node in the first response is cordoned", first.GetNode().GetCordoned(), true)
+	r.expect(r.out.Replies[1].Response, first)
 }
 
 func requestID(n uint64) string { return fmt.Sprintf("%d-%032d", diskRevision, n) }

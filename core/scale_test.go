@@ -48,21 +48,35 @@ func BenchmarkLargeCluster(b *testing.B) {
 }
 
 func TestPushOfRoutesIsSpreadOverSteps(t *testing.T) {
-	c := newLargeCluster(t, 300)
+	const (
+		hosts       = 300
+		mostPerStep = 200
+	)
+	c := newLargeCluster(t, hosts)
 	n := c.open(firstBatch(largeServer, c.state))
 	c.step(n, Tick{})
 	c.step(n, Tick{})
-	l := n.server.leading
+	c.makePushDue(n.server.leading, 1)
+
+	inFirstStep := len(c.step(n, nil))
+	expectBetween(t, "the pushes of the first step", inFirstStep, 1, mostPerStep)
+
+	n.now.Boot += tablePushBurst
+	inSecondStep := len(c.step(n, nil))
+	expectEqual(t, "the pushes of both steps", inFirstStep+inSecondStep, hosts)
+}
+
+// makePushDue puts a leader into the state after a change of the network table: no push has begun, no
+// pause is left, and each host lacks the rows of the last revisions.
+func (c *largeCluster) makePushDue(l *leader, revisions uint64) {
 	l.pushedTable = 0
 	l.pushedHost = 0
 	l.nextTablePushAt = 0
-	for _, v := range l.hosts {
-		v.networkCursor = &logv1.NetworkCursor{Rows: c.state.Revision() - 1, Removals: c.state.Revision() - 1}
-	}
-	first := len(c.step(n, nil))
-	n.now.Boot += tablePushBurst
-	if second := len(c.step(n, nil)); first > 200 || first+second != len(c.hosts) {
-		t.Errorf("the steps have sent %d and %d messages", first, second)
+
+	known := c.state.Revision() - revisions
+	cursor := &logv1.NetworkCursor{Rows: known, Removals: known}
+	for _, view := range l.hosts {
+		view.networkCursor = cursor
 	}
 }
 
@@ -301,13 +315,7 @@ func (c *largeCluster) measureLeader() {
 	c.measure("tick", always, func(c *largeCluster, _ int) { c.step(n, Tick{}) })
 	c.measure("push-100-routes", always, func(c *largeCluster, _ int) {
 		l := n.server.leading
-		cursor := behind(100)
-		l.pushedTable = 0
-		l.pushedHost = 0
-		l.nextTablePushAt = 0
-		for _, v := range l.hosts {
-			v.networkCursor = cursor
-		}
+		c.makePushDue(l, 100)
 		sent := len(c.step(n, nil))
 		for l.pushedHost != 0 {
 			l.nextTablePushAt = 0

@@ -56,16 +56,25 @@ func TestOnlyALeaderReportsTheDisksOfOthers(t *testing.T) {
 	follower.expect(report(follower, raftpb.MsgHeartbeat), peerID, 300, thirdID, 400)
 }
 
+// A handover may take answerTimeout, and four writes of the slowest disk for the election.
 func TestShutdownOfALeaderWaitsForASlowSuccessor(t *testing.T) {
-	r := newRig(t).lead()
-	report := r.raftFrom(peerID, raftpb.MsgHeartbeatResp, &raftpb.Message{})
-	report.Envelope.SlowDisks = []*logv1.SlowDisk{{NodeId: peerID, WriteMs: 1000}}
-	r.step(report).step(Shutdown{})
+	const slowWrite = second
+	type handover struct {
+		elapsed  int64
+		wantDone bool
+	}
 
-	if r.wait(answerTimeout + 3*second).tick().node.Status().Shutdown.Done {
-		t.Error("the leader has not waited for the writes of an election")
-	}
-	if !r.wait(second).tick().node.Status().Shutdown.Done {
-		t.Error("the leader waits for more than four writes")
-	}
+	runCases(t, map[string]handover{
+		"the leader still waits after three writes": {elapsed: answerTimeout + 3*slowWrite, wantDone: false},
+		"the leader stops after four writes":        {elapsed: answerTimeout + 4*slowWrite, wantDone: true},
+	}, func(r *rig, c handover) {
+		report := r.lead().raftFrom(peerID, raftpb.MsgHeartbeatResp, &raftpb.Message{})
+		report.Envelope.SlowDisks = []*logv1.SlowDisk{{NodeId: peerID, WriteMs: slowWrite / milli}}
+		r.step(report)
+
+		r.step(Shutdown{})
+		r.wait(c.elapsed).tick()
+
+		expectEqual(r, "the shutdown is done", r.node.Status().Shutdown.Done, c.wantDone)
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -20,16 +21,35 @@ func withStatelessHost(t *testing.T) (*testCluster, *Node) {
 	return v, v.nodes[id].node
 }
 
-func TestGrantTellsTheHostTheLeadersTime(t *testing.T) {
+func TestGrantGivesTheHostTheLeadersTerm(t *testing.T) {
 	v, host := withStatelessHost(t)
+	leader := v.nodes[1].node
+
+	expectEqual(t, "the term in the leader's status", leader.Status().LeaderTime.Term, leader.Leads())
+	expectEqual(t, "the term in the host's status", host.Status().LeaderTime.Term, leader.Leads())
+}
+
+// A host whose estimate were behind would accept an expired ticket.
+func TestHostEstimatesTheLeadersTimeSlightlyAhead(t *testing.T) {
+	const tolerance = 500 * milli
+	v, host := withStatelessHost(t)
+
 	for range 5 {
 		v.runFor(second)
-		want := v.nodes[1].node.Status().LeaderTime
-		got := host.Status().LeaderTime
-		if now := got.Logged + got.Age; want.Term != v.nodes[1].node.Leads() || want.Logged < 20*second ||
-			got.Term != want.Term || got.Age > 4*second || now < want.Logged || now > want.Logged+500*milli {
-			t.Errorf("the host has %+v, and the leader %+v", got, want)
-		}
+		actual := v.nodes[1].node.Status().LeaderTime.Logged
+		expectAtLeast(t, "the leader's time in ns, after the setup", actual, 20*second)
+
+		granted := host.Status().LeaderTime
+		expectBetween(t, "the host's estimate in ns", granted.Logged+granted.Age, actual, actual+tolerance)
+	}
+}
+
+func TestRenewalsKeepTheLeadersTimeYoungerThanTheLease(t *testing.T) {
+	v, host := withStatelessHost(t)
+
+	for range 5 {
+		v.runFor(second)
+		expectBetween(t, "the age of the leader's time in ns", host.Status().LeaderTime.Age, 0, record.DefaultLeaseMs*milli)
 	}
 }
 
@@ -62,34 +82,77 @@ func TestLateGrantDoesNotTurnTheLeadersTimeBack(t *testing.T) {
 	}
 }
 
-func TestEvictedHostGetsNoAssignmentsAndNoLease(t *testing.T) {
-	v, n := withStatelessHost(t)
-	v.createVM(1, "web")
-	v.runFor(5 * second)
-	n.host.lastRenewalAt = v.now // so that a push would arrive before the next answer
-	before := n.host.assignmentRevision
-	v.doCommand(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "host", Lost: true, Evict: true}}})
-	v.doCommand(1, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}})
-	v.runFor(5 * second)
-	if st := n.Status(); !st.Removed || st.Granted || before == 0 || n.host.assignmentRevision != before {
-		t.Errorf("%+v; the revision was %d, and is %d", st, before, n.host.assignmentRevision)
-	}
+func (v *testCluster) evictHost() {
+	v.t.Helper()
+	v.mustDo(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "host", Lost: true, Evict: true}}})
 }
 
-func TestServerReportsItsRemoval(t *testing.T) {
-	v := bootstrapped(t)
-	stays := v.invite("n2", true)
-	leaves := v.invite("n3", true)
-	v.doCommand(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n3"}}})
-	v.runFor(5 * second)
-	for _, id := range []uint64{1, stays, leaves} {
-		if got := v.nodes[id].node.Status().Removed; got != (id == leaves) {
-			t.Errorf("node %d is removed: %t", id, got)
+// runUntilRenewal returns in the tick in which a host gets its next Grant.
+func (v *testCluster) runUntilRenewal(host *Node) {
+	v.t.Helper()
+	before := host.Status().Counts.Renewals
+	for range 100 {
+		v.runFor(100 * milli)
+		if host.Status().Counts.Renewals > before {
+			return
 		}
 	}
-	n := v.nodes[stays].node
-	n.id.ID = n.Status().Applied + 1
-	if n.Status().Removed {
-		t.Error("a server that has not applied its admission is removed")
-	}
+	v.t.Fatal("got no renewal in 10 s, want one")
+}
+
+func TestEvictedHostReportsItsRemoval(t *testing.T) {
+	v, host := withStatelessHost(t)
+
+	v.evictHost()
+	v.runFor(5 * second)
+
+	expectEqual(t, "the host reports its removal", host.Status().Removed, true)
+}
+
+func TestEvictedHostGetsNoLease(t *testing.T) {
+	v, host := withStatelessHost(t)
+
+	v.evictHost()
+	v.runFor(5 * second)
+
+	expectEqual(t, "the host has a lease", host.Status().Granted, false)
+}
+
+func TestEvictedHostGetsNoAssignments(t *testing.T) {
+	v, host := withStatelessHost(t)
+	v.createVM(1, "web")
+	v.runFor(5 * second)
+
+	// A host ignores all Grants once an answer has reported its removal. Just after a renewal, a push would arrive first.
+	v.runUntilRenewal(host)
+	before := host.host.assignmentRevision
+	expectAtLeast(t, "the revision of the assignments before the eviction", before, 1)
+
+	v.evictHost()
+	v.doCommand(1, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}})
+	v.runFor(5 * second)
+
+	expectEqual(t, "the revision of the assignments", host.host.assignmentRevision, before)
+}
+
+func TestOnlyRemovedServerReportsItsRemoval(t *testing.T) {
+	v := bootstrapped(t)
+	n2 := v.invite("n2", true)
+	n3 := v.invite("n3", true)
+
+	v.mustDo(1, removeNodeCommand("n3"))
+	v.runFor(5 * second)
+
+	expectEqual(t, "n1 reports its removal", v.nodes[1].node.Status().Removed, false)
+	expectEqual(t, "n2 reports its removal", v.nodes[n2].node.Status().Removed, false)
+	expectEqual(t, "n3 reports its removal", v.nodes[n3].node.Status().Removed, true)
+}
+
+// The id of a node is the index of the entry that admits it, so an earlier state lacks the node too.
+func TestServerIsNotRemovedBeforeItHasAppliedItsAdmission(t *testing.T) {
+	const admittedAt = diskRevision + 1
+	r := newRig(t)
+	r.id = identityOf(contactFor(admittedAt, joining))
+
+	expectEqual(t, "the server reports its removal", r.open().node.Status().Removed, false)
 }

@@ -12,17 +12,57 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// Only the leader executes commands. The log carries their results, which all servers install:
+// # The log
 //
-//	queue ──► cluster.Batch decides on a fork ──► Raft ──► State.Install ──► answers, Grants, watches
+// Only the leader executes commands. The log carries their results, so servers of different builds can't disagree, and a
+// command that hits a bug fails once, on the leader, and not on each server at each replay.
 //
-// Invariant: each Decision is installed on the state from which it was decided. So the leader decides only while it has
-// installed its whole log, including an entry of its own term, and proposes the batch in one call. Nothing else appends.
-// Suppose that n1 has installed entry 7, proposes 8 to 10, and is deposed. Raft keeps a prefix of these entries, perhaps
-// only 8, and that follows 7 on each server. The new leader decides nothing until it has installed them.
+//	request ──► queue ──► cluster.Batch decides on a fork ──► Raft ──► State.Install ──► answers, Grants, watches
 //
-// The fork is dropped with its batch, so nothing uncommitted is visible, and a lost proposal needs no undoing.
-// Commands that arrive during a commit share the next batch, with its messages and disk writes.
+// A decision is one entry: a command, and the records that it has changed. A batch is the decisions that the leader
+// proposes together. One batch is under way at a time, and the commands that arrive meanwhile share the next one, with its
+// messages and disk writes. The fork is dropped with its batch, so nothing uncommitted is visible, and a lost proposal
+// needs no undoing.
+//
+// A client that gets no answer repeats its request, to any server, and each server repeats the requests that it has
+// forwarded. So a request has an id, REVISION-RANDOM, whose revision is an index of the log that the client has seen. The
+// decision stores the answer under that id, even a refusal. When the cluster forgets an answer, it raises the floor of that
+// user, which is the lowest revision that an unknown id may have. No clock of a client takes part.
+//
+// # One case
+//
+// n1 leads, and has installed entry 7. At 0 s alice sends "create web" with the id 7-a3f… to n2, which forwards it. n1
+// decides it as entry 8, with two other commands as 9 and 10, and proposes all three. Only entry 8 reaches n3 before n1
+// loses its power. At 2 s n3 is elected. Raft keeps a prefix of the batch, here entry 8, and that follows entry 7 on
+// each server, as it did on the fork. n3 decides nothing until it has installed 8 and its own first entry, 9.
+//
+// n2 forwards the request again to the new leader, and answers alice as soon as it has installed entry 8. n3 decides the
+// repetition as entry 10, which finds the stored answer and creates nothing. The two lost commands have left no trace, so
+// their repetitions are executed. Ten minutes later, an entry forgets the answer, and raises alice's floor to 8. A duplicate
+// that arrives even later has revision 7, so it is refused.
+//
+// # Invariants
+//
+//  1. Each decision is installed on the state from which it was decided. So the leader decides only when it has installed
+//     its whole log, including an entry of its own term (mayDecide), and nothing else appends a decision. A decision names
+//     its index and term, and has no effect elsewhere (DecodeEntry). Asserted by assertInPlace and State.Install.
+//  2. Each decision in the log can be installed, and keeps the invariants in cluster/invariants.go. Otherwise the leader
+//     discards it, and logs a record of the bug, which raises an alert and fails the simulator. If the cause is in the work
+//     for one VM or volume, the rest is decided again (cluster/task.go). Asserted by cluster.Batch, on a second fork.
+//  3. The decision that executes a request also stores its answer, and no repetition replaces that answer. Asserted by
+//     cluster.requestViolation.
+//  4. A request without a stored answer succeeds only if floor <= revision < index of its entry. Forgetting the answer of
+//     an executed request raises the floor above its revision, and a restore raises the floor of all users. With 3, a
+//     request is executed at most once. Asserted by cluster.executionViolation and cluster.forgettingViolation.
+//  5. Servers that have installed the same index have the same records, and a client is answered only from an entry that a
+//     quorum has on disk. This spans servers, so only the simulator sees a violation (checkers "states", "durability"
+//     and "acknowledged").
+//
+// # The code
+//
+// request.go repeats the requests of a server's clients, and this file queues them on the leader. cluster/decide.go makes
+// the decisions, cluster/dedupe.go stores the answers, and server.go installs the committed entries. docs/spec/requests.md
+// has the rules for clients, and docs/spec/upgrade.md#bugs-in-decisions the effects of a discarded decision.
 
 // maxQueuedBytes limits the requests that wait for the leader. Their servers repeat a dropped one.
 const maxQueuedBytes = 64 << 20
@@ -30,7 +70,7 @@ const maxQueuedBytes = 64 << 20
 // queue has the work that waits for the next batch, in the order in which the batch takes it.
 type queue struct {
 	isConfigDue bool         // a change of the voters may be due
-	bugs        []*logv1.Bug // of the leader's own trials
+	bugs        []*logv1.Bug // found outside of decisions
 	own         []*logv1.Command
 	reporters   []*hostView // with a heartbeat in hostView.unreported
 	requests    []*logv1.Command
@@ -155,13 +195,29 @@ func (l *leader) queueReport(view *hostView, heartbeat *logv1.Heartbeat) {
 // try runs work that shares code with the decisions, and reports whether it has completed. A panic would end each
 // leader in turn, so it is recorded like that of a decision. work must not change the state, and must be safe to stop at any point.
 func (l *leader) try(name string, work func()) bool {
-	const maxQueuedBugs = 16 // a further one recurs
-
 	bug := cluster.Catch(name, work)
-	if bug != nil && len(l.queue.bugs) < maxQueuedBugs {
-		l.queue.bugs = append(l.queue.bugs, bug)
+	if bug != nil {
+		l.queue.addBug(bug)
 	}
 	return bug == nil
+}
+
+// addBug queues the record of a panic or a violated invariant outside of a decision.
+func (q *queue) addBug(bug *logv1.Bug) {
+	const maxQueuedBugs = 16 // a further one recurs
+
+	if len(q.bugs) < maxQueuedBugs {
+		q.bugs = append(q.bugs, bug)
+	}
+}
+
+// assertInPlace asserts invariant 1 for a committed entry. decision is the result of DecodeEntry.
+func (l *leader) assertInPlace(e *raftpb.Entry, decision *logv1.Decision) {
+	isRaftsOwn := len(e.GetData()) == 0
+	if decision == nil && !isRaftsOwn {
+		cause := fmt.Sprintf("entry %d was decided for another position in the log, and has no effect", e.GetIndex())
+		l.queue.addBug(&logv1.Bug{Task: "install", Cause: cause})
+	}
 }
 
 // mayDecide reports whether the state has the whole log, and Raft would append a proposal in this term.

@@ -164,6 +164,9 @@ func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (I
 	if resp.Error != nil {
 		return id, Batch{}, Refusal{resp.Error}
 	}
+	if cause := backup.RestoredStateViolation(); cause != "" {
+		return id, Batch{}, fmt.Errorf("a bug in Blixard prevents the restore: %s; report it with this message", cause)
+	}
 
 	id.ClusterID = backup.Meta().ClusterId
 	if id.ID == 0 {

@@ -14,12 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// This file is the leader's side of the lease protocol. The leader grants a lease only if all of
-// these hold:
-//   - A round that started after the heartbeat arrived has confirmed the leadership.
-//   - The state is applied up to the index of that round. A renewal needs less: see slow_write.go.
-//   - The host's current epoch belongs to the boot that sent the heartbeat.
-//   - The epoch is not fenced, and no fence has been proposed for it.
+// This file answers the heartbeats of hosts with Grants, and records their reports. leases.go describes the protocol.
 
 // handleHeartbeat processes a host's reports, and queues the heartbeat for the next round if it needs an
 // answer.
@@ -402,6 +397,12 @@ func (l *leader) hashOfCA() []byte {
 // Suppose that a bug prevents the assignment of web on n2. Then n2 gets only its leases, so db keeps running there, and all changes
 // for n2 wait. That is as safe as a late delta, because only an acknowledgement or a fence releases a VM.
 func (l *leader) grantLeases(view *hostView, node *logv1.Node, heartbeat *logv1.Heartbeat) {
+	if cause := l.grantViolation(view, node, heartbeat); cause != "" {
+		l.queue.addBug(&logv1.Bug{Task: "grant", Cause: cause})
+		l.answerHeartbeat(heartbeat, &logv1.Grant{Refusal: grantHitBug})
+		return
+	}
+
 	grant := l.newRenewal(node.Host, heartbeat)
 	if !l.try("grant", func() { l.addDesiredState(view, grant, node, heartbeat) }) {
 		// Without the list of this epoch, a host would thaw instances that have been released.

@@ -508,6 +508,7 @@ func (s *server) installEntry(e *raftpb.Entry) error {
 	s.clients.answerInstalled(s, decision.GetCommand())
 
 	if l := s.leading; l != nil {
+		l.assertInPlace(e, decision)
 		l.advanceLoggedTime(decision.GetCommand())
 		if e.GetIndex() == l.queue.proposedUntil {
 			l.queue.endBatch()

@@ -9,8 +9,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The leader checks each decision against a few invariants, which protect the first two promises: never two instances,
-// and no lost disk. They restate the rules without the code that has made the decision.
+// The leader checks each decision against the invariants of the protocols, above all those that protect the first two
+// promises: never two instances, and no lost disk. The checks restate the rules without the code that has made the decision.
 //
 // Each invariant is about one write, and not about the whole state. An old violation therefore refuses nothing. That
 // matters because a refused fence is an outage.
@@ -32,6 +32,7 @@ func (s *State) findViolation(cmd *logv1.Command, changes []Change) *logv1.Bug {
 			cause = cmp.Or(s.volumeViolation(old), s.diskKindViolation(old))
 		}
 		cause = cmp.Or(cause, transitionViolation(change, volumes))
+		cause = cmp.Or(cause, s.leaseViolation(cmd, changes, change), s.requestViolation(cmd, change), s.restoreViolation(cmd, change))
 
 		switch {
 		case cause == "":

@@ -13,12 +13,60 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// A restore starts the cluster's next generation from a backup. Anything may have moved since the backup, so the
-// cluster keeps what its users have requested, and forgets where things are:
+// # Restores
+//
+// A backup can't show what has happened since it was taken. So a restore relies on nothing that may have changed, and
+// overwrites no file. docs/spec/restore.md and docs/spec/backup.md have the commands and the rare cases.
+//
+// # The restore of a cluster
+//
+// The restore starts the cluster's next generation from a saved state. The cluster keeps what its users have requested,
+// and forgets where things are:
 //
 //	VMs       lose their hosts, and wait for an operator's confirmation (recovery.go)
-//	volumes   lose their files, and are unlocated (locate.go)
-//	nodes     lose their votes and epochs, and return without instances (readmit.go)
+//	volumes   lose their files, and are unlocated until one is chosen (locate.go), or a backup is (populate.go)
+//	nodes     lose their votes and epochs, and rejoin without instances (readmit.go)
+//	users     wait for a review, because some may have been revoked since (review.go)
+//
+// Suppose that the state is saved at 02:00, while db runs on n2 with copies of its disk on n2 and n3. At 09:00 db moves to
+// n3, and at 10:00 all servers are lost. At 11:00 an operator restores the state on n4. That state places db on n2, but
+// starting it there could run it twice, and on an outdated disk. No wait would help, because even the length of leases may
+// have changed since 02:00. So db has no host, and its volume is unlocated.
+//
+// At 11:05 n2 and n3 rejoin. Each ends its guests first, and then reports its files. At 11:10 the operator confirms that
+// the other old machines are off, and that none has joined after the backup. The labels of the files show that n3 has
+// written last, so that file becomes the volume, and db can start. If n3 had not returned, the volume would wait until the
+// operator accepts the file on n2, a backup, or an empty disk.
+//
+// # The restore of data
+//
+// VMs and volumes return from a backup in two steps, so that a restore which fails leaves their data as they were
+// (backup_restore.go):
+//
+//	StageVolumesOp ──► a server populates the staged volumes ──► RestoreBackupOp
+//	                      │                                         gives them their names, and orphans the old volumes
+//	                      └──► the session ends, and they are deleted, or kept for the next attempt
+//
+// Suppose that a user restores db, which runs on n2, at 14:00. The server n1 stages a volume with a new uid on n2, and fills it
+// while db keeps running. At 14:20 n1 stops db, and waits until n2 has confirmed that. One entry then gives the staged volume
+// the name of the disk, and db the spec of the backup. n1 starts db again, and n2 keeps the old file as an orphaned disk. If
+// n1 had failed at 14:10, db would still run with its old data.
+//
+// # Invariants
+//
+//  1. A restored cluster begins with a higher generation, in which no VM or volume has a host, and no epoch is active. Only
+//     the deletion of a volume continues. Asserted by RestoredStateViolation, and a violation refuses the restore.
+//  2. No VM of the backup is placed before an operator has confirmed that each old machine has rejoined or stays off, and
+//     no VM is placed with a volume that is unlocated or unpopulated. Asserted by restoreViolation and earlyPlacementViolation.
+//  3. An unlocated volume gets a file only after that confirmation, and by itself only if no machine's report is missing.
+//     Only an operator gives its files up. Asserted by locatingViolation.
+//  4. A machine ends its instances before it restores or rejoins, and takes no message of another generation. The file that
+//     is chosen without an operator is the newest that exists. This spans machines, so only the simulator sees a violation
+//     (checkers "instances" and "volumes").
+//  5. A staged volume gets its name only when its host has reported all its data. Asserted by stagingViolation.
+//  6. No volume is exchanged under a guest that may run. Asserted by exchangeViolation.
+//  7. The files of a replaced volume stay on their hosts. The state has no record of them, so only the simulator sees a
+//     violation (checker "volumes").
 
 // RestoreGap is added to the revision of a backup, to exceed every revision that the old generation
 // can have reached.

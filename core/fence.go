@@ -13,10 +13,8 @@ import (
 //
 //	last Grant ──► suspect ──► the short window ends ──► fence, if something waits for it ──► fence after the long window
 //
-// Both windows start at the last Grant, or at the election if this leader has granted nothing. A fence
-// lets VMs start elsewhere, so the leader must not grant a lease after it has proposed one.
-//
-// The window alone makes a fence safe. All other conditions only postpone it, because a fence ends the host's suspended VMs.
+// leases.go describes the protocol. The window alone makes a fence safe. All other conditions only postpone it, because a
+// fence ends the host's suspended VMs.
 
 // silentAfterRenewals is the number of renewal intervals without a heartbeat after which a host is silent.
 const silentAfterRenewals = 3

@@ -10,15 +10,17 @@
 // A subject is what one backup saves: a VM with the volumes that it writes, any other volume, or the cluster's
 // state. The pruning is scheduled, repeated and reported in the same way, so it is a subject too.
 //
-// The state has no queue and no timer. It stores when each VM and volume was last saved, and all else follows from
-// that and a [Clock]. So each server finds the same work after any failure, an idle cluster writes nothing, and a
-// backup is reported as overdue even if no server has tried it.
+// The state has no queue and no timer. It stores when each VM and volume was last saved, and when a user last
+// requested a backup. All else follows from that and a [Clock]. So each server finds the same work after any failure,
+// an idle cluster writes nothing, and a backup is reported as overdue even if no server has tried it.
 //
 // The state also has an inventory of the backups that the retention keeps. Each task compares it with the repository, because
 // a repository that has lost a backup looks like one that never had it. See [Compare].
 //
 // A server works only while it holds the lock [Lock]. The lock avoids double work. The safety of the
 // repository does not depend on it, because restic has locks of its own.
+//
+// The head of core/cluster/restore.go describes how a cluster, a VM or a volume returns from a backup.
 package backup
 
 import (

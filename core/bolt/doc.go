@@ -8,7 +8,8 @@
 //
 // A transaction of bbolt needs several scattered writes and two syncs. So batches go to a write-ahead
 // log of 1 MiB, with one write and one sync. When that is full, one transaction stores its content:
-// a checkpoint. Close ends with a checkpoint, and removes the log.
+// a checkpoint. Close ends with a checkpoint, and removes the log. If the log can't be created, as on a
+// full disk, each write is a checkpoint.
 //
 // Open reads and checks everything, and returns it as core.DiskContents. After that the disk is only
 // written, because a node answers reads from memory.

@@ -12,13 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// VMs and volumes return from a backup in two steps, so that a restore which fails changes nothing:
-//
-//	StageVolumesOp ──► a server populates the staged volumes ──► RestoreBackupOp
-//	                      │                                         gives them their names, and orphans the old volumes
-//	                      └──► the session ends, and they are deleted, or kept for the next attempt
-//
-// No file is overwritten, because a staged volume keeps its uid. restore.go has the restore of a whole cluster.
+// This file stages the volumes that receive the data of a backup, and puts them in place. restore.go describes the protocol.
 
 // stageVolumes creates the volumes that receive the data of a backup.
 func (tx *tx) stageVolumes(op *logv1.StageVolumesOp) *logv1.Response {

@@ -13,16 +13,8 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// A request id is REVISION-RANDOM: the log index that a server had applied when
-// the client made the id, and 128 random bits in hexadecimal.
-//
-// The answer to each change is remembered for a window of logged time. Forgetting
-// an answer raises the floor of its user to the index of the entry that gave it.
-// So a request that was executed and forgotten has REVISION < index <= floor, and
-// is refused from then on. Clocks of clients take no part in that.
-//
-// Refusals are remembered, too: a late duplicate of a refused request is not executed,
-// and its client may send the request again with a new id.
+// This file stores the answers to requests, and keeps the floors that replace forgotten ones. core/decide.go describes
+// how the two execute a request at most once.
 
 // An answer counts once more for each answerBytes of its size: a small request can return a large VM.
 const answerBytes = 1 << 10

@@ -47,10 +47,7 @@
 //   - An operator has confirmed that the machine is off, and the leader has turned that into a fence (lost.go). This
 //     is the only fence that ends an instance without a lease.
 //
-// Placement.lease is the loosest lease class under which the instance may be running. Apply loosens
-// it before the host is notified, and tightens it only after the host's acknowledgement. This lets a
-// single-host cluster, which uses no leases, grow safely: a fence releases a VM only once that VM
-// has a deadline.
+// The head of core/leases.go describes the protocol, and why these events are safe.
 //
 // # Files
 //

@@ -10,9 +10,8 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// After a restore, a VM of the backup may run on any machine, even one that the backup lacks. No lease bounds that,
-// because any setting may have changed since. So only an operator ends the wait, by confirming that each
-// machine of the old cluster has rejoined, or stays off. A machine ends all its VMs before it rejoins.
+// This file keeps the VMs of a restored cluster waiting until an operator has confirmed that each old machine has
+// rejoined, or stays off. restore.go describes the protocol.
 
 // AwaitsConfirmation reports whether the cluster was restored, and a machine of the old one may still run VMs.
 func (s *State) AwaitsConfirmation() bool {

@@ -1,4 +1,4 @@
-// A model of "never two instances" (../architecture.md), for the model checker Spin.
+// A model of "never two instances" (core/leases.go), for the model checker Spin.
 //
 // A VM runs on a host in epoch 1. The host renews its lease, a shim suspends and continues the instance, and
 // leaders come and go. A fence of epoch 1 starts a replacement on another host, and the first host may then get

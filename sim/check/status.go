@@ -105,7 +105,7 @@ func leaseMsFor(vm *logv1.VM, settings *logv1.Settings, dir *world.Dir) uint32 {
 	return 0
 }
 
-// leaseClassFor returns the class of lease that docs/dev/architecture.md gives a VM on a machine.
+// leaseClassFor returns the class of lease that docs/spec/leases.md gives a VM on a machine.
 func (w *env) leaseClassFor(vm *logv1.VM, machine *world.Machine) logv1.LeaseClass {
 	mayEscapeShim := vm.Spec.GetBoot() == nil && !machine.HoldsForks()
 	switch {

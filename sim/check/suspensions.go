@@ -16,7 +16,7 @@ const (
 	ContinuesInTime = "a guest continues only under a lease of its epoch"
 )
 
-// suspensionsChecker checks rule 3 of docs/dev/architecture.md:
+// suspensionsChecker checks invariant 3 of core/leases.go:
 //   - A shim sets its timer no later than the deadline of a page, and turns it off only for a frozen guest or one without a lease.
 //   - A suspended guest continues only under a timer, with a lease of the epoch in which it was suspended.
 //   - A suspended guest never continues after its fence, or after another instance of its VM has executed.

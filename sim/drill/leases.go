@@ -299,7 +299,7 @@ func (w *env) mayMissElection(g *world.Guest) bool {
 }
 
 // failoverTime returns the longest real time from a host's last contact with the leader until its
-// fence. The formula is that of docs/dev/architecture.md.
+// fence. The formula is that of docs/spec/leases.md.
 func (w *env) failoverTime(m *world.Machine) time.Duration {
 	settings := w.Newest.Meta.Settings
 	leaseMs := settings.LeaseMs

@@ -3,9 +3,9 @@
 //
 // # The model
 //
-// A host may run a VM only while it holds a lease. The daemon writes the deadline of the lease to a
-// page: a small file in memory. The deadline is a CLOCK_BOOTTIME value that only grows.
-// The shim itself may be stopped or starved at the deadline, so a kernel timer
+// A host may run a VM only while it holds a lease. The head of core/leases.go describes that protocol, and this package keeps
+// its invariant 3. The daemon writes the deadline of the lease to a page: a small file in memory. The deadline is a
+// CLOCK_BOOTTIME value that only grows. The shim itself may be stopped or starved at the deadline, so a kernel timer
 // enforces it:
 //
 //	lock the VM's directory      a second shim ends here, having touched nothing
@@ -19,8 +19,12 @@
 // daemon can be killed, restarted and upgraded. The VM runs as long as some daemon extends the page
 // in time.
 //
-// Without an extension, the shim freezes the VM shortly before D, and then turns the timer off. If
-// the page is extended later, the shim sets the timer, and then thaws the VM.
+// Without an extension, the timer kills the VM at D. But if [Start] allows a suspension, the shim freezes the VM
+// shortly before D, and then turns the timer off. If the page of the same epoch is extended later, the shim sets the timer,
+// and then thaws the VM.
+//
+// A daemon changes the lease of a running VM by a rebind, which switches the shim to another page, or to none. A VM
+// without a page has no timer.
 //
 // # The rules
 //
@@ -38,12 +42,9 @@
 //
 // # Assumptions
 //
-//   - BOOTTIME runs at 0.9 to 1.1 of real time, and the host does not sleep past
-//     a deadline (a timer fires when it wakes; the guest ran no code meanwhile,
-//     but it may run some before the kill lands).
-//   - K (the cluster's kill time) after a SIGKILL or a freeze, no guest code runs. The kernel may close the shim's
-//     files before it sends PDEATHSIG, so that must not wait for a disk.
-//   - Only the shim thaws the VM's cgroup, and no process leaves it. A program of the daemon's user is able to.
+// docs/dev/architecture.md#never-two-instances lists the assumptions about clocks, kills and cgroups. The shim adds these:
+//
+//   - The kernel may close the shim's files before it sends PDEATHSIG, so closing them must not wait for a disk.
 //   - The page and the directory are written by the daemon's user only.
 //   - The program given is the VM: it does not become setuid or gain file
 //     capabilities on exec, which would clear PDEATHSIG. A program that forks

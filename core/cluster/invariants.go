@@ -31,8 +31,8 @@ func (s *State) findViolation(cmd *logv1.Command, changes []Change) *logv1.Bug {
 		case *logv1.ClusterVolume:
 			cause = cmp.Or(s.volumeViolation(old), s.diskKindViolation(old))
 		}
-		cause = cmp.Or(cause, transitionViolation(change, volumes))
 		cause = cmp.Or(cause, s.leaseViolation(cmd, changes, change), s.requestViolation(cmd, change), s.restoreViolation(cmd, change))
+		cause = cmp.Or(cause, transitionViolation(change, volumes))
 
 		switch {
 		case cause == "":

@@ -10,16 +10,13 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// In a live migration, the source sends the running guest until the handover, and the target
-// receives it and waits. Only the cluster ends a migration, by changing the assignments:
+// This file has a host's part of a live migration. The head of core/cluster/migrate.go describes the protocol and its invariants.
+// A host doesn't see the states of a move, but only its own assignment:
 //
 //	assignment         source                          target
 //	with a migration   runs, is sent, is handed over   is loaded, waits
 //	without            continues, or is restarted      takes over
 //	remove             is killed                       is killed
-//
-// After the handover, the target may be running the guest. So the source starts nothing until its
-// assignment no longer has the migration.
 
 // migration is this host's state of a live migration.
 type migration struct {

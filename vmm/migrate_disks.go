@@ -5,7 +5,8 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// An offline move uses three actions while nothing of the VM is alive:
+// This file has a host's part of an offline move. The head of core/cluster/migrate.go describes the protocol.
+// The move uses three actions while nothing of the VM is alive:
 //
 //	Send      the source records that it has handed its volumes over (Report.HandedOver)
 //	Build     the target copies the volumes, and records that they are complete (Report.Arriving)

@@ -33,6 +33,7 @@ func (s *State) findViolation(cmd *logv1.Command, changes []Change) *logv1.Bug {
 		}
 		cause = cmp.Or(cause, s.leaseViolation(cmd, changes, change), s.requestViolation(cmd, change), s.restoreViolation(cmd, change))
 		cause = cmp.Or(cause, transitionViolation(change, volumes))
+		cause = cmp.Or(cause, s.replicationViolation(cmd, change), s.moveViolation(cmd, change))
 
 		switch {
 		case cause == "":

@@ -17,27 +17,54 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// A live migration moves a running guest, and with it the right to run.
+// This comment describes the protocol of moves, which the code calls migrations. The hosts' part is in vmm/migrate.go and
+// vmm/migrate_disks.go, and package vmm/executor/migrate carries the bytes. docs/spec/migration.md has what users rely on.
 //
-//	source                      state            target
-//	runs                        PREPARING        reserved; builds, listens
-//	runs, is sent               SENDING          is loaded, paused
-//	stopped permanently         HANDED_OVER      loaded, paused
-//	──────────────────────────── Switch ───────────────────────────
-//	is removed                  SWITCHED         runs
+// A move passes a VM's right to run from one host to another, together with its volumes. A live move also takes the
+// guest's memory along, while an offline move shuts the guest down and boots it on the target. Both have the same states:
 //
-// While it lasts the VM has two placements: Placement has the right to run, and
-// Migration.other has not. Switch exchanges them, and nothing else does. Each is
-// held, and released, like any placement: by its host's acknowledged removal, or
-// by its epoch's fence.
+//	state         live: source         target              offline: source     target
+//	PREPARING     runs                 builds, listens     runs                gets the runner
+//	SENDING       runs, is sent        is loaded, paused   shuts down          waits
+//	HANDED_OVER   stopped permanently  is loaded, paused   serves its files    copies and verifies them
+//	────────────────────────────────────────── the switch ─────────────────────────────────────────────
+//	SWITCHED      is removed           resumes             is removed          boots
+//	DONE          is released                              is released
 //
-// Before the hand-over, a failure or a cancellation ends the migration, and the source keeps running.
-// After the hand-over, the source never resumes the guest, so a failure restarts the VM there. Only the
-// state decides that a migration has ended, never a host.
+// During the move the VM has two placements. Placement has the right to run, and Migration.other, the standby, only reserves
+// resources. Hosts report their steps, but only the state ends a move. Before the switch, a failure, a cancellation, the
+// deadline or the end of either host's epoch leads to CANCELLING, and to FAILED once the target is released.
 //
-// The offline move of a VM without volumes is the one that drains make: the VM is stopped, leaves,
-// and is placed again, where it was asked for if that is possible by then.
-// migrate_disks.go describes the offline move of a VM with data.
+// A volume with one copy is transferred, and its record follows the switch (migrate_volumes.go). A replicated volume needs
+// no transfer: its mirror on the target catches up in PREPARING, must stay in sync, and is promoted by the switch.
+//
+// Invariants:
+//
+//  1. Only the host of Placement runs the guest. Only the switch exchanges the two placements, and each of them is
+//     released only by its host's acknowledged removal, or by a fence.
+//  2. The switch requires that the source has reported the hand-over, and the target that it has loaded everything.
+//  3. A source never resumes a guest that it has handed over, and starts the VM again only when the move has ended.
+//  4. The switch makes the target the host of all volumes of the VM, in the same entry.
+//  5. The source's file of a volume is deleted only after the target has confirmed its own, or with the volume.
+//  6. A move never returns to an earlier state. So a cancelled move can't switch, and a switched one can't be cancelled.
+//
+// Suppose that web moves live from n1 to n2. n2 starts a hypervisor that can't run a guest yet, and reports that it listens.
+// n1 then sends the disks and the memory, and pauses the guest for the last pages. When its hypervisor has finished, n1
+// durably records the hand-over, and only then reports it. n2 reports that it has loaded the guest, so the leader proposes
+// the switch (core/migration.go). With its next assignment n2 resumes the guest, and n1 kills its hypervisor. n1 keeps its
+// files until n2 has reported the volumes as its own.
+//
+// Now suppose that n2 is cut off just after its report. If the switch commits before n2 becomes suspect, web belongs to n2,
+// and is treated like any VM on a lost host. Otherwise the switch waits for n2, until the deadline or the fence of n2
+// cancels the move. n1 can't tell these two cases apart by itself, so it waits for its next assignment. After a
+// cancellation, n1 kills the paused guest, and boots web from its own files.
+//
+// The leader asserts 1 in placementViolation, and 2 and 4 to 6 in invariants_moves.go. It discards a decision that violates
+// one, which fails the simulator. What a hypervisor really executes, and so 3 and the hosts' part of 1, spans two machines
+// and the restarts of their daemons. Only the simulator sees that: see sim/check/migrations.go.
+//
+// The offline move of a VM without volumes needs none of this, and has only the state LEAVING. The VM stops and is released,
+// and is then placed like any other, on the requested host if that still fits.
 
 const (
 	defaultMigrationMs = 600_000

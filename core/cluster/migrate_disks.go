@@ -15,18 +15,8 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
-// An offline move of a VM with data copies its volumes. The move has the states and the two
-// placements of a live migration (migrate.go), so failures end it in the same way:
-//
-//	source                      state            target
-//	runs                        PREPARING        reserved; gets the runner
-//	shuts down                  SENDING          waits
-//	stopped, serves its files   HANDED_OVER      copies and verifies the files
-//	──────────────────────────── Switch ───────────────────────────
-//	is removed                  SWITCHED         starts
-//
-// Until the switch, the source has all data, and starts the VM again when the move ends. A stopped VM stays stopped.
-// A replicated volume needs no transfer, because its mirror on the target catches up in PREPARING.
+// This file begins the offline move of a VM with volumes. The head of migrate.go describes the protocol.
+// A stopped VM moves in the same way, and stays stopped.
 
 // StoppedForMigration reports whether a VM must not run, because its disks are being copied.
 func StoppedForMigration(vm *logv1.VM) bool {

@@ -13,8 +13,8 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// A volume moves with its VM, live or offline, unless another VM keeps it. The volume's record
-// names its host, and lists the copies on other hosts:
+// This file keeps the records of volumes during a move. The head of migrate.go describes the protocol.
+// The record of a volume with one copy names its host, and lists the files on other hosts:
 //
 //	                    source             target
 //	started             the volume         arriving copy

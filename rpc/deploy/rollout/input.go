@@ -1,10 +1,3 @@
-// Package rollout decides what a deploy changes, and in which order.
-//
-// [NewPlan] compares a project with the cluster. [Rollout.Next] turns the answer to one request into the next request.
-// Both use the messages of the public API. Package rpc/deploy sends the requests, and so does the simulator.
-//
-// A deploy stores its progress only in a [Record] on each VM, and writes it with the change that it describes.
-// The plan of the next deploy therefore completes an interrupted one.
 package rollout
 
 import (
@@ -192,6 +185,8 @@ type Error struct {
 	Cause error
 	// Obstacle is set if the state of the project, rather than a mistake in its files, prevents a plan.
 	Obstacle Obstacle
+	// IsViolation is set if a rollout has stopped before a step that would violate an invariant, which is a bug.
+	IsViolation bool
 }
 
 // Obstacle is a state of a project in which no plan is possible. The zero value stands for any other error.

@@ -149,10 +149,7 @@ func (r *Rollout) FailedVM() string {
 	return r.failed.Name
 }
 
-// Invariant: a recovery stops a replica that is up only if it has just read all other replicas, and none was down.
-// Suppose that web-1 serves with the new version, web-2 has failed and is rolled back, and web-3 has lost its host
-// meanwhile. The recovery can't know whether the service bears another restart, so the user decides about web-1.
-
+// errSiblingIsDown ends the recovery of a service: see invariant 5 in the package comment.
 var errSiblingIsDown = &Error{What: "another replica is down"}
 
 // checkSiblings adds the tasks that must directly precede the stop of a VM. A VM that is not up serves no client, and needs none.

@@ -71,6 +71,10 @@ type Rollout struct {
 	failed    *Change
 	left      []*Change // that the recovery has not rolled back
 	deletedMs *int64    // when the wait for deleted volumes began
+
+	// Only the assertions in invariants.go use these fields.
+	restarting   []*Change // the replicas whose restart has begun
+	siblingsRead []*Change // by the last tasks, if those were all checkSibling
 }
 
 // progress is what a rollout has seen of one VM.
@@ -83,6 +87,8 @@ type progress struct {
 	reverted  bool // the recovery has rolled the VM back
 	unstaged  bool // the recovery has given the VM its spec back before a restart
 	isDone    bool // the VM has passed its checks, or is gone
+
+	wasFoundUp bool // by the inspection of the recovery
 
 	requestedMs int64  // the time of the last request
 	runsMs      *int64 // the first sight of the hypervisor since then, or nil
@@ -139,6 +145,7 @@ func (r *Rollout) takeResult(res Result) bool {
 	case err != nil:
 		r.fail(t, err)
 	case t.verb == inspect:
+		r.vms[t.Change].wasFoundUp = isUp(r.vms[t.Change].seen)
 		r.tasks = append(r.recoverVM(t.Change), r.tasks...)
 	}
 	return true
@@ -148,7 +155,13 @@ func (r *Rollout) takeResult(res Result) bool {
 func (r *Rollout) beginTasks() (step Step) {
 	r.sent = 0
 	for len(r.tasks) > 0 {
-		switch t := r.tasks[0]; {
+		t := r.tasks[0]
+		if violation := r.findViolation(t); violation != "" {
+			r.stopAtViolation(violation)
+			return Step{}
+		}
+
+		switch {
 		case t.verb == commit:
 			r.committed = true
 		case t.verb == pause:

@@ -362,6 +362,9 @@ func (d *Deploy) finish(view *cluster.State) {
 
 	d.Finished = true
 	d.Failure = d.rollout.Failure
+	if d.Failure != nil && d.Failure.IsViolation {
+		d.user.w.FailRun(InOrder, "the deploy %d of %+v with %+v: %v", d.LockSession, d.Source, d.Options, d.Failure)
+	}
 	d.checkResult(view)
 
 	if d.Failure != nil {

@@ -442,6 +442,9 @@ func (s *ReplicationSession) End(err error) {
 	if !s.isRunning() {
 		panic("blocks: a session ends twice")
 	}
+	if errors.Is(err, replica.ErrInvariant) { // a restart of the VM would hide the bug
+		panic(err)
+	}
 
 	s.copy.Session = nil
 	s.streams = nil

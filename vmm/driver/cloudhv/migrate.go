@@ -15,8 +15,37 @@ import (
 	"github.com/blixard/blixard/vmm/executor/migrate"
 )
 
-// This file has what both sides of a live migration share: see send.go and receive.go. docs/spec/migration.md
-// has the argument that no second instance can run.
+// This file has what both sides of a live migration share: see send.go and receive.go. The head of core/cluster/migrate.go
+// describes the protocol. cloud-hypervisor's own migration would break its invariants, so the hosts take these steps instead:
+//
+//	step                                                           after a failure, or a restart of a daemon
+//	1. The source sends passes of the running guest.               The guest continues.
+//	2. The source host pauses the guest, and sends the last        The source host resumes the guest.
+//	   pass and the state of the devices.
+//	3. The target confirms that it has the paused guest.           The source host resumes the guest.
+//	   The source syncs each disk on all in-sync copies.
+//	4. The source host durably records the hand-over, and          The next daemon kills it.
+//	   then kills the hypervisor.
+//	5. When all its processes have ended, the source host          If the target is lost, the VM boots on the source.
+//	   reports the hand-over, which allows the switch.
+//
+// The target waits. Its host ends each stream with the command that leaves a guest paused, whatever the source sends.
+// Only the switch allows a resume, and by then the source's process has ended. A freeze would not do, because the next
+// lease thaws it.
+//
+// The source does not resume by itself. cloud-hypervisor does that only after a pause of its own, which follows the
+// confirmation of a pass. The host confirms no pass of a running guest, and ends the connection instead. The last pass begins
+// with a paused guest, which stays paused after any error. Its final command states that the guest was paused, and the host
+// checks that before it sends the state. This also covers a guest that resets just before the pause, and so boots again in
+// the same process.
+//
+// The memory is the newest. Only the host resumes the guest, and only after it has given up the stream. It can't after step 4,
+// and a hand-over is recorded only for the stream that the target has confirmed. A target loads one stream in its life.
+// So if the guest continues on the source while the target has an older state, a second attempt fails.
+//
+// The disks are equal. Since version 53, a pause waits for the guest's disk requests. The hypervisor doesn't sync them, so the
+// host does in step 3. If the target's copy falls out of sync instead, the log has that before the sync returns, and the same
+// entry ends the move.
 
 // monitor adds live migration to the monitor of a cloud-hypervisor.
 type monitor struct {

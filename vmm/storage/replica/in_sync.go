@@ -115,7 +115,10 @@ func (w *Writer) changeInSyncCopies() {
 		mark.ReachIf(next != nil, "copies: the file of a writer shrinks before a proposal")
 		return
 	}
-	if next.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD {
+	if !w.assertMayPropose(next) {
+		return
+	}
+	if isAdd(next) {
 		w.storeInSyncCopies() // a restored cluster must wait for each copy that could have been promoted
 	}
 	w.propose(next)

@@ -76,6 +76,7 @@ type Writer struct {
 	number    uint64 // counts the points in the order of writes that something waits for
 	synced    uint64 // the local file is durable up to this number
 	openAt    uint64 // the guest may begin when the in-sync copies are durable up to this number
+	reliedOn  uint64 // the guest has been told that the writes up to this number are durable, or may have read them
 	flushes   []flush
 	lastFlush uint64 // the number of the newest flush, or of Close
 	lastMark  uint64
@@ -387,6 +388,9 @@ func (w *Writer) step() {
 		if w.endIfShrunk() != nil {
 			return
 		}
+		if !w.assertDurable(w.openAt) {
+			return
+		}
 		w.enter(open)
 		w.hasOpened = true
 		w.checkpoints.isNeeded = true // the file has writes after its checkpoint, if the last session has crashed
@@ -401,7 +405,7 @@ func (w *Writer) step() {
 	w.changeInSyncCopies() // feed may have counted a mirror, or finished its scrub
 
 	w.completeFlushes()
-	if w.mayFinishClose() {
+	if w.mayFinishClose() && w.assertDurable(w.lastFlush) {
 		w.finishClose()
 	}
 }
@@ -410,7 +414,7 @@ func (w *Writer) step() {
 func (w *Writer) completeFlushes() {
 	for w.phase != ended && len(w.flushes) > 0 {
 		oldest := w.flushes[0]
-		if !w.isDurable(oldest.number) {
+		if !w.isDurable(oldest.number) || !w.assertDurable(oldest.number) {
 			return
 		}
 		w.effects.Complete(oldest.id)

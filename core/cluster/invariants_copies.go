@@ -15,11 +15,11 @@ import (
 // replicationViolation returns how one write of a replicated volume violates an invariant, or "". s has installed the decision.
 func (s *State) replicationViolation(cmd *logv1.Command, change Change) string {
 	old, next := versionsAs[*logv1.ClusterVolume](change.previous, change.Record)
-	staysReplicated := old.GetReplication() != nil && next.GetReplication() != nil
-	if !staysReplicated || old.Uid != next.Uid {
+	if old.GetReplication() == nil || next.GetUid() != old.Uid {
 		return ""
 	}
 
+	// One write can promote a mirror and end the replication, so next may have none.
 	return cmp.Or(
 		s.promotionViolation(old, next),
 		sessionViolation(old, next),
@@ -38,7 +38,7 @@ func (s *State) promotionViolation(old, next *logv1.ClusterVolume) string {
 	if !promoted.IsInSync() && !isRecovery {
 		return fmt.Sprintf("the out-of-sync copy of %s on %s would become the writer without a recovery", old.Name, next.Node)
 	}
-	if len(next.Replication.SessionKey) > 0 {
+	if len(next.Replication.GetSessionKey()) > 0 {
 		return fmt.Sprintf("the replication session of %s on %s would outlast the promotion of another copy", old.Name, old.Node)
 	}
 
@@ -57,7 +57,7 @@ func (s *State) promotionViolation(old, next *logv1.ClusterVolume) string {
 
 // sessionViolation asserts invariant 5 for a write that begins a replication session.
 func sessionViolation(old, next *logv1.ClusterVolume) string {
-	key := next.Replication.SessionKey
+	key := next.Replication.GetSessionKey()
 	beginsSession := len(key) > 0 && !bytes.Equal(key, old.Replication.SessionKey)
 	if beginsSession && replica.CompareEpochs(next.Replication.Epoch, old.Replication.Epoch) <= 0 {
 		return fmt.Sprintf("a new replication session of %s would not get a higher epoch", old.Name)

@@ -86,6 +86,10 @@ func TestLeaderAssertsInvariantsOfVolumeFiles(t *testing.T) {
 			name: "an out-of-sync mirror is not promoted", old: onN1 + inSession + n2OutOfSync, next: onN2 + noSession,
 			want: "without a recovery",
 		},
+		{
+			name: "an out-of-sync mirror does not become the only copy", old: onN1 + noSession + n2OutOfSync, next: onN2,
+			want: "without a recovery",
+		},
 		{name: "a recovery may promote an out-of-sync mirror", old: onN1 + `replication{recover_from:2} ` + n2OutOfSync, next: onN2 + noSession},
 		{
 			name: "a promotion ends the session", old: onN1 + inSession + n2InSync, next: onN2 + inSession + n1InSync,

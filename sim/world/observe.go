@@ -154,6 +154,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 // describeAlive completes the report of a VM that has a process.
 func (m *Machine) describeAlive(dir *Dir, report *vmm.Report) {
 	report.Liveness = vmm.Alive
+	report.Hypervisor = dir.spec.GetHypervisor()
 	report.Pod = m.reportPod(dir)
 	report.Suspension = dir.suspension
 	if dir.Balloon {
@@ -186,7 +187,6 @@ func (g *Guest) describe(report *vmm.Report) {
 	report.Ready = g.Ready && !g.Dying && !g.belongsElsewhere()
 	report.Paused = report.Ready && g.Paused
 	report.DiskFull = report.Paused && g.DiskFull
-	report.Hypervisor = g.Spec.GetHypervisor()
 	report.FromTemplate = report.Ready && g.FromTemplate
 	report.Boot = g.recordedBoot
 	report.Switching = g.Switching

@@ -28,7 +28,7 @@ As in Docker:
   compose up|down|ls|ps|logs|exec|restart|pull|cp  container|image|volume prune
 
 Applications:
-  status    Show whether all is well: nodes, projects, backups. See also alert.
+  status    Show the health of nodes, projects and backups. See also alert.
   deploy    Create or update the project of a compose file or a flake.
   project   List, roll back or delete projects.
   vm        List VMs with their machines (list), or update, migrate, explain.

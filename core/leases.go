@@ -42,7 +42,7 @@ import (
 // # Invariants
 //
 //  1. The leader grants only to the boot that owns an active epoch, and never after it has proposed the fence of that
-//     epoch. Its state has the fences of all earlier terms by then. Asserted by grantViolation.
+//     epoch. Before it grants, the leader installs the entries of all earlier terms. Asserted by grantViolation.
 //  2. A quorum confirms the leader after a heartbeat has arrived, and before its Grant leaves. So each later leader is
 //     elected after that heartbeat was sent. This spans servers, so only the simulator sees a violation, as two
 //     instances (checker "instances").

@@ -32,8 +32,9 @@ import (
 //	DONE          is released                              is released
 //
 // During the move the VM has two placements. Placement has the right to run, and Migration.other, the standby, only reserves
-// resources. Hosts report their steps, but only the state ends a move. Before the switch, a failure, a cancellation, the
-// deadline or the end of either host's epoch leads to CANCELLING, and to FAILED once the target is released.
+// resources. Hosts report their steps, but only the leader ends a move. Before the switch, a failure, a cancellation, the
+// deadline or the end of either host's epoch leads to CANCELLING, and to FAILED once the target is released. After the
+// hand-over, however, a failure of the source no longer counts, and a user can't cancel a live move.
 //
 // A volume with one copy is transferred, and its record follows the switch (migrate_volumes.go). A replicated volume needs
 // no transfer: its mirror on the target catches up in PREPARING, must stay in sync, and is promoted by the switch.
@@ -43,7 +44,7 @@ import (
 //  1. Only the host of Placement runs the guest. Only the switch exchanges the two placements, and each of them is
 //     released only by its host's acknowledged removal, or by a fence.
 //  2. The switch requires that the source has reported the hand-over, and the target that it has loaded everything.
-//  3. A source never resumes a guest that it has handed over, and starts the VM again only when the move has ended.
+//  3. A source never resumes a guest that it has handed over, and starts the VM again only after the move is cancelled.
 //  4. The switch makes the target the host of all volumes of the VM, in the same entry.
 //  5. The source's file of a volume is deleted only after the target has confirmed its own, or with the volume.
 //  6. A move never returns to an earlier state. So a cancelled move can't switch, and a switched one can't be cancelled.
@@ -52,7 +53,8 @@ import (
 // n1 then sends the disks and the memory, and pauses the guest for the last pages. When its hypervisor has finished, n1
 // durably records the hand-over, and only then reports it. n2 reports that it has loaded the guest, so the leader proposes
 // the switch (core/migration.go). With its next assignment n2 resumes the guest, and n1 kills its hypervisor. n1 keeps its
-// files until n2 has reported the volumes as its own.
+// files until n2 has reported the volumes as its own. That is the order under QEMU. Under cloud-hypervisor, n1 ends the
+// process before it reports the hand-over, because any resume would run that guest.
 //
 // Now suppose that n2 is cut off just after its report. If the switch commits before n2 becomes suspect, web belongs to n2,
 // and is treated like any VM on a lost host. Otherwise the switch waits for n2, until the deadline or the fence of n2
@@ -63,8 +65,8 @@ import (
 // one, which fails the simulator. What a hypervisor really executes, and so 3 and the hosts' part of 1, spans two machines
 // and the restarts of their daemons. Only the simulator sees that: see sim/check/migrations.go.
 //
-// The offline move of a VM without volumes needs none of this, and has only the state LEAVING. The VM stops and is released,
-// and is then placed like any other, on the requested host if that still fits.
+// The offline move of a VM without volumes needs none of this, and goes from LEAVING to DONE or FAILED. The VM stops
+// and is released, and is then placed like any other, on the requested host if that still fits.
 
 const (
 	defaultMigrationMs = 600_000

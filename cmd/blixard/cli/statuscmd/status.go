@@ -1,13 +1,14 @@
-// Package statuscmd is 'blixard status', which answers "is all well?" on one screen and with an exit code.
+// Package statuscmd is 'blixard status', which reports the health of the whole cluster on one screen and with an exit code.
 //
-// The problems are the alerts of the servers, so the command agrees with the webhook and the web console. It adds two
-// that have no alert: hosts without a tunnel, and an unfinished eviction. A risk that the user has chosen, such as
-// one machine or no backups, is shown but is not a problem. Otherwise a cluster at home would never pass.
+// The problems are the alerts of the servers, so the command agrees with the webhook and the web console. It adds three
+// that have no alert: hosts without a tunnel, an unfinished eviction, and domains without an ingress. A risk that the
+// user has chosen, such as one machine or no backups, is shown but is not a problem. Otherwise a cluster at home would never pass.
 package statuscmd
 
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,7 +18,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/projectcmd"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Cmd is 'blixard status'.
@@ -153,6 +156,7 @@ func (r *Report) complete(cli *cmdclient.Client) error {
 	r.addNodes(nodes.Nodes)
 	r.addTunnels(nodes.Nodes)
 	r.addEvictions(authority)
+	r.addUnservedDomains(vms.Vms)
 	r.addVMs(vms.Vms)
 	r.Healthy = len(r.Problems) == 0
 	return nil
@@ -200,6 +204,27 @@ func (r *Report) addTunnels(nodes []*blixardv1.Node) {
 			Advice:  "run 'blixard doctor' on these hosts, and open WireGuard's UDP port between them",
 		})
 	}
+}
+
+func (r *Report) addUnservedDomains(vms []*blixardv1.VM) {
+	var domains []string
+	for _, vm := range vms {
+		if vm.Project == bootspec.IngressProject {
+			return
+		}
+		domains = append(domains, vmspec.DomainNames(vm.GetEffectiveSpec())...)
+	}
+	if len(domains) == 0 {
+		return
+	}
+
+	slices.Sort(domains)
+	r.Problems = append(r.Problems, Problem{
+		Type:    "IngressOff",
+		Subject: "cluster",
+		Message: "the cluster has no ingress that serves " + abbreviate(slices.Compact(domains)),
+		Advice:  "run 'blixard ingress enable --email ADDRESS'",
+	})
 }
 
 func (r *Report) addEvictions(authority *blixardv1.Authority) {

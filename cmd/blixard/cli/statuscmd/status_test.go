@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func TestLargeClusterFitsOneScreenAndShowsEachTypeOfProblem(t *testing.T) {
@@ -35,6 +37,27 @@ func TestLargeClusterFitsOneScreenAndShowsEachTypeOfProblem(t *testing.T) {
 	for _, want := range []string{"5000 unreachable (name-0, name-1, name-2, …)", "BackupFailed", "and 4997 more"} {
 		if !strings.Contains(screen.String(), want) {
 			t.Errorf("the output lacks %q:\n%s", want, &screen)
+		}
+	}
+}
+
+func TestDomainIsAProblemOnlyWithoutAnIngress(t *testing.T) {
+	site := &blixardv1.VM{EffectiveSpec: &blixardv1.VMSpec{Domains: []string{"shop.example.com:80"}}}
+	plain := &blixardv1.VM{EffectiveSpec: &blixardv1.VMSpec{}}
+	ingress := &blixardv1.VM{Project: bootspec.IngressProject}
+
+	for name, c := range map[string]struct {
+		vms          []*blixardv1.VM
+		wantProblems int
+	}{
+		"a domain without an ingress": {vms: []*blixardv1.VM{site}, wantProblems: 1},
+		"a domain with an ingress":    {vms: []*blixardv1.VM{site, ingress}},
+		"no domain":                   {vms: []*blixardv1.VM{plain}},
+	} {
+		report := &Report{}
+		report.addUnservedDomains(c.vms)
+		if len(report.Problems) != c.wantProblems {
+			t.Errorf("%s: got the problems %v, want %d", name, report.Problems, c.wantProblems)
 		}
 	}
 }

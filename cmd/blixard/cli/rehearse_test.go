@@ -12,7 +12,7 @@ func TestRehearseNamesTheDisksThatStartEmpty(t *testing.T) {
 	c.want("vm create cache --kernel sha256:" + c.AnnounceKernel().Digest + " --network none --disk name=scratch,size=8 --on-host-loss replace")
 	c.want("node uncordon n2 n3")
 
-	c.want("rehearse --lose n1", `^1 VM would run elsewhere .*: cache \(.* these disks start empty: scratch\)$`)
+	c.want("cluster rehearse --lose n1", `^1 VM would run elsewhere .*: cache \(.* these disks start empty: scratch\)$`)
 }
 
 func TestRehearseShowsEachOutcome(t *testing.T) {

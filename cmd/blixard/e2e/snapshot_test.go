@@ -88,8 +88,9 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	boot := clone.GetSpec().MemoryMiB()
 	resize := func(mib uint64, want string) {
 		c.Eventually(bootTimeout, "resize prints "+want, func() error { // a guest may stall on a busy machine
-			if out := c.Must("vm", "update", "clone", "--memory", fmt.Sprint(mib)); !strings.Contains(out, want) {
-				return errors.New(out)
+			r := c.Run("vm", "update", "clone", "--memory", fmt.Sprint(mib))
+			if r.code != 0 || !strings.Contains(r.out, want) {
+				return errors.New(r.String())
 			}
 			return nil
 		})

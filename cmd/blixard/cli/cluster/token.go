@@ -64,7 +64,7 @@ func (c *tokenCreateCmd) Run(cli *cmdclient.Client) error {
 		Lifetime:  durationpb.New(c.TTL),
 		Advertise: c.Advertise,
 	}
-	return printToken(cli, request, "It can't be shown again. blixard reads it from the environment variable BLIXARD_TOKEN.", "")
+	return printToken(cli, request, "It can't be shown again. Blixard reads it from the environment variable BLIXARD_TOKEN.", "")
 }
 
 type tokenListCmd struct{}

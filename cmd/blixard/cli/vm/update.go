@@ -201,11 +201,15 @@ func (c *updateCmd) awaitUpdate(cli *cmdclient.Client, old, vm *blixardv1.VM, se
 	return change
 }
 
-// checkResized returns an error if the host has failed to change the memory of a running guest.
+// checkResized returns an error if a running guest has not released the memory that its spec no longer has. Less memory
+// than in the spec is not an error, because a guest grows beyond its size at boot only with its next start.
 func checkResized(cli *cmdclient.Client, name string) error {
 	vm, err := cli.GetVM(name)
-	if err != nil || vm.GetStatus().GetMemoryMessage() == "" {
+	if err != nil {
 		return err
+	}
+	if vm.GetStatus().GetMemoryBytes() <= vm.GetEffectiveSpec().GetMemoryBytes() {
+		return nil
 	}
 	return &failure.Failure{
 		Code: failure.ExitPartial,

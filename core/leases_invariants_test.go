@@ -16,13 +16,17 @@ func TestGrantThatViolatesInvariantIsRefused(t *testing.T) {
 		wantCause string
 	}{
 		{
-			name:      "the epoch is fenced",
-			prepare:   func(_ *leader, host *logv1.HostState, _ *logv1.Heartbeat) { host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED },
+			name: "the epoch is fenced",
+			prepare: func(_ *leader, host *logv1.HostState, _ *logv1.Heartbeat) {
+				host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED
+			},
 			wantCause: "which is not active",
 		},
 		{
-			name:      "the fence is proposed",
-			prepare:   func(l *leader, host *logv1.HostState, _ *logv1.Heartbeat) { l.viewOfHost(hostID).fencingEpoch = host.Epoch },
+			name: "the fence is proposed",
+			prepare: func(l *leader, host *logv1.HostState, _ *logv1.Heartbeat) {
+				l.viewOfHost(hostID).fencingEpoch = host.Epoch
+			},
 			wantCause: "whose fence is proposed",
 		},
 		{

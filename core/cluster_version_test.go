@@ -8,7 +8,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -27,7 +26,7 @@ func TestLeaderRecordsTheClusterVersionsOfNodes(t *testing.T) {
 }
 
 func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
-	raise := &logv1.Command{Op: &logv1.Command_MaxClusterVersion{MaxClusterVersion: &logv1.MaxClusterVersionOp{NodeId: hostID, MaxClusterVersion: rigVersion}}}
+	raise := &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{ClusterVersion: rigVersion}}}}
 	runCases(t, map[string]func(*rig) error{
 		"on its disk": func(r *rig) error {
 			r.meta.Settings.ClusterVersion = rigVersion
@@ -50,7 +49,6 @@ func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
 		},
 	}, func(r *rig, meetVersion func(*rig) error) {
 		r.cfg.MaxClusterVersion = rigVersion - 1
-		r.host.MaxClusterVersion = cluster.MaxClusterVersion
 		err := meetVersion(r.follow())
 		r.expect(errors.Is(err, ErrBehind), true)
 		r.expectText(err, fmt.Sprintf("cluster version is %d, and this version of Blixard supports only %d", rigVersion, rigVersion-1))

@@ -2,9 +2,7 @@ package cluster
 
 import (
 	"errors"
-	"math"
 
-	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -34,36 +32,31 @@ func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Respons
 	n.MaxClusterVersion = op.MaxClusterVersion
 	n.Revision = tx.index
 	tx.putRecord(nodeKey(n.Id), n)
-	tx.raiseClusterVersion()
 	return nodeResponse(n)
 }
 
-// raiseClusterVersion raises the cluster version to the highest that all members support. The version never
-// falls: a node that is downgraded later stops applying entries.
-func (tx *tx) raiseClusterVersion() {
-	// Usually a member is at the cluster version, and the index finds it without a scan of all nodes.
-	current := tx.meta.Settings.GetClusterVersion()
-	for n := range Find[*logv1.Node](tx.State, "", index.WithMaxClusterVersion(current)) {
-		if limitsClusterVersion(n) {
-			return
-		}
+// requireClusterVersion is called by a decision that is about to store a format of a cluster version. It raises the
+// cluster to that version, or returns a refusal if a member does not support it.
+//
+// Invariant: the state has only formats of its cluster version, and that version never falls. Suppose that n1, n2 and n3
+// all run a release with version 2, and nobody has used its new field. The cluster is still at version 1, so each node can
+// return to the old release. The first request that sets the field raises the version in the same entry. If n3 has
+// gone back by then, the request is refused. If n3 goes back later, it stops at that entry, and never drops the field.
+func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
+	if version <= tx.meta.Settings.GetClusterVersion() {
+		return nil
 	}
 
-	const noMember = math.MaxUint32
-	least := uint32(noMember)
-	tx.Nodes(func(n *logv1.Node) bool {
-		if n.MaxClusterVersion < least && limitsClusterVersion(n) {
-			least = n.MaxClusterVersion
+	for n := range tx.Nodes {
+		if n.MaxClusterVersion < version && limitsClusterVersion(n) {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionUnsupported, version, n.Name, n.MaxClusterVersion)
 		}
-		return least > current // otherwise the version can't rise, and the scan ends
-	})
-	if least == noMember || least <= current {
-		return
 	}
 
 	tx.meta.Settings = clone(tx.meta.Settings)
-	tx.meta.Settings.ClusterVersion = least
-	tx.addEvent(vocab.EventClusterVersionRaised, "", "", text.ClusterVersionRaised.With(least))
+	tx.meta.Settings.ClusterVersion = version
+	tx.addEvent(vocab.EventClusterVersionRaised, "", "", text.ClusterVersionRaised.With(version))
+	return nil
 }
 
 // limitsClusterVersion reports whether the cluster must stay at a cluster version that a node supports.

@@ -7,35 +7,89 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestClusterVersionRisesToLowestOfMembers(t *testing.T) {
-	base := webScene(t, statefulSpec())
-	base.ignore(&logv1.MaxClusterVersionOp{NodeId: 99, MaxClusterVersion: MaxClusterVersion + 1})
-	base.ignore(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion})
-	base.apply(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion + 3})
-	wantFields(t, base.apply(&logv1.MaxClusterVersionOp{NodeId: base.id("bee"), MaxClusterVersion: MaxClusterVersion + 2}).GetNode(), fields{"MaxClusterVersion": MaxClusterVersion + 2})
-	base.wantEvents()
-	for _, last := range []func(*scene){
-		func(s *scene) {
-			s.apply(&logv1.MaxClusterVersionOp{NodeId: s.id("ant"), MaxClusterVersion: MaxClusterVersion + 4})
+const nextVersion = MaxClusterVersion + 1
+
+func raiseOp() *logv1.SetSettingsOp { return settingsOp(fields{"ClusterVersion": nextVersion}) }
+
+// install records that the program of a node supports a cluster version.
+func (s *scene) install(node string, version uint32) {
+	s.apply(&logv1.MaxClusterVersionOp{NodeId: s.id(node), MaxClusterVersion: version})
+}
+
+// upgradedExceptAnt returns a cluster in which only ant, the host of the VM web, lacks the next version.
+func upgradedExceptAnt(t *testing.T) *scene {
+	s := webScene(t, statefulSpec())
+	s.install("server", nextVersion)
+	s.install("bee", nextVersion)
+	return s
+}
+
+func TestReportOfClusterVersionWithoutNewsIsIgnored(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.ignore(&logv1.MaxClusterVersionOp{NodeId: 99, MaxClusterVersion: nextVersion})
+	s.ignore(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion})
+}
+
+func TestUpgradeOfAllMembersKeepsTheClusterVersion(t *testing.T) {
+	s := upgradedExceptAnt(t)
+	s.install("ant", nextVersion)
+	wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion)
+}
+
+func TestOlderMemberPreventsANewClusterVersion(t *testing.T) {
+	for name, prepare := range map[string]func(*scene){
+		"a host that was never upgraded": func(*scene) {},
+		"a host that has gone back": func(s *scene) {
+			s.install("ant", nextVersion)
+			s.install("ant", MaxClusterVersion)
 		},
-		func(s *scene) { s.loseHost("ant") },
-		func(s *scene) {
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := upgradedExceptAnt(t)
+			prepare(s)
+			s.refuse(raiseOp(), codePrecondition, text.ClusterVersionUnsupported, nextVersion, "ant", MaxClusterVersion)
+		})
+	}
+}
+
+// Such a server still installs entries.
+func TestLostServerPreventsANewClusterVersionWhileItIsInTheConfiguration(t *testing.T) {
+	s := upgradedExceptAnt(t)
+	s.editNode("ant", fields{"Server": serverVoter})
+	s.loseHost("ant")
+	s.refuse(raiseOp(), codePrecondition, text.ClusterVersionUnsupported, nextVersion, "ant-lost", MaxClusterVersion)
+
+	s.configure([]string{"server"})
+	s.accept(raiseOp())
+}
+
+func TestClusterVersionRisesOnRequestOnceNoMemberIsOlder(t *testing.T) {
+	for name, prepare := range map[string]func(*scene){
+		"the last host is upgraded": func(s *scene) { s.install("ant", nextVersion) },
+		"the last host is lost":     func(s *scene) { s.loseHost("ant") },
+		"the last host is removed": func(s *scene) {
 			s.accept(&logv1.DeleteVMOp{Name: "web"})
 			s.observe("web", asRemoved)
 			s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 		},
-		func(s *scene) { // a lost server applies entries as long as it is in the configuration
-			s.editNode("ant", fields{"Server": serverVoter})
-			s.loseHost("ant")
-			s.configure([]string{"server"})
-			s.wantNode("ant-lost", fields{"Server": nil, "Host.Instances": 1})
-		},
 	} {
-		s := base.fork()
-		last(s)
-		s.wantEvent("ClusterVersionRaised", "", "", text.ClusterVersionRaised.With(MaxClusterVersion+2))
-		s.apply(&logv1.MaxClusterVersionOp{NodeId: FirstID, MaxClusterVersion: MaxClusterVersion})
-		s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{KillMs: 6000}})
-		wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion+2)
+		t.Run(name, func(t *testing.T) {
+			s := upgradedExceptAnt(t)
+			prepare(s)
+			s.accept(raiseOp())
+			s.wantEvent("ClusterVersionRaised", "", "", text.ClusterVersionRaised.With(nextVersion))
+			wantEqual(t, s.Settings().ClusterVersion, nextVersion)
+		})
 	}
+}
+
+func TestClusterVersionNeverFalls(t *testing.T) {
+	s := upgradedExceptAnt(t)
+	s.install("ant", nextVersion)
+	s.accept(raiseOp())
+
+	s.install("ant", MaxClusterVersion)
+	s.accept(settingsOp(fields{"KillMs": 6000}))
+	s.refuse(settingsOp(fields{"ClusterVersion": MaxClusterVersion}), codeInvalid, text.SettingsInvalid, text.ClusterVersionNeverFalls.With(nextVersion))
+	wantEqual(t, s.Settings().ClusterVersion, nextVersion)
 }

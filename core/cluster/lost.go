@@ -107,7 +107,6 @@ func (tx *tx) loseNode(node *logv1.Node, isOff bool) {
 	node.Name = tx.freeName(node.Name, "-lost")
 	tx.putRecord(nodeKey(node.Id), node)
 	node = clone(node) // the stored record is immutable
-	tx.raiseClusterVersion()
 	tx.propagateNodeName(node)
 
 	// No migration may switch to this node.

@@ -304,7 +304,6 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	}
 	tx.deleteRecord(nodeKey(id))
 	tx.deleteLocalUsers(id)
-	tx.raiseClusterVersion()
 
 	for artifact := range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(id)) {
 		artifact = clone(artifact)
@@ -353,7 +352,4 @@ func (tx *tx) retireServer(node *logv1.Node) {
 	node.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
 	node.Absence = nil
 	tx.putRecord(nodeKey(node.Id), node)
-	if isRemnant(node) {
-		tx.raiseClusterVersion()
-	}
 }

@@ -72,7 +72,6 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	tx.putRecord(nodeKey(node.Id), node)
 
 	tx.noteRejoined(node.Id)
-	tx.raiseClusterVersion()
 	tx.addEvent(vocab.EventNodeReadmitted, "", node.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(node.Address)))
 	return nodeResponse(tx.Node(node.Id))
 }

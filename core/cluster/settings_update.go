@@ -27,6 +27,9 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if resp := tx.checkSettings(next); resp != nil {
 		return resp
 	}
+	if resp := tx.requireClusterVersion(next.ClusterVersion); resp != nil {
+		return resp
+	}
 
 	tx.meta.Settings = next
 	if next.GetBlockLan() != old.GetBlockLan() {

@@ -18,7 +18,6 @@ func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	wantProto(t, s.ignore(settingsOp(fields{"ClusterVersion": MaxClusterVersion})).GetSettings(), sceneSettings())
 	for why, change := range map[string]fields{
-		text.ClusterVersionIsAutomatic.With(MaxClusterVersion + 1): {"ClusterVersion": MaxClusterVersion + 1},
 		text.LeaseBelowRenewals.With("8.999s", "3s"):               {"LeaseMs": 8999, "RenewMs": 3000},
 		text.LongLeaseTooShort.With("15s", "15s"):                  {"LongLeaseMs": 15_000},
 	} {

@@ -69,11 +69,6 @@ func NearPorts(first, last uint32) (terms []SearchTerm) {
 	return terms
 }
 
-// WithMaxClusterVersion returns the term of the nodes that support a cluster version, and no higher one.
-func WithMaxClusterVersion(version uint32) SearchTerm {
-	return SearchTerm("e" + strconv.Itoa(int(version)))
-}
-
 // prefix includes the length, because a label may contain any byte.
 func (t SearchTerm) prefix(kind byte) string {
 	return string(rune(kind)) + strconv.Itoa(len(t)) + ":" + string(t)
@@ -114,7 +109,7 @@ func isSameConfig(old, now proto.Message) bool {
 		if !isNode {
 			return false
 		}
-		return old.MaxClusterVersion == node.MaxClusterVersion && old.Tags == node.Tags && old.Host.GetFacts() == node.Host.GetFacts()
+		return old.Tags == node.Tags && old.Host.GetFacts() == node.Host.GetFacts()
 	}
 	return false
 }
@@ -168,7 +163,7 @@ func appendVMConfig(terms []SearchTerm, vm *logv1.VM) []SearchTerm {
 
 func appendNodeConfig(terms []SearchTerm, node *logv1.Node) []SearchTerm {
 	facts := node.Host.GetFacts()
-	terms = append(terms, Listed, WithMaxClusterVersion(node.MaxClusterVersion))
+	terms = append(terms, Listed)
 	terms = appendIf(terms, HasNix, facts.GetNix())
 	return terms
 }

@@ -13,9 +13,8 @@ import (
 
 // This file has the defaults and the ranges of a cluster's settings, and the waiting time that follows from them.
 
-// MaxClusterVersion is the highest Settings.cluster_version that this code supports. Raise it with every change to Apply's
-// behaviour, and keep the old behaviour for lower cluster versions. In a rolling upgrade, binaries of two
-// cluster versions apply the same entries.
+// MaxClusterVersion is the highest Settings.cluster_version that this code supports. Raise it in a release that stores
+// something new, such as a field. A changed decision needs no new version, because only the leader decides.
 const MaxClusterVersion = 1
 
 // The largest kill time and clock drift that the settings accept.
@@ -160,8 +159,8 @@ func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
 // MergeSettings returns old with the non-zero fields of given applied, or an error if a value is out
 // of range. A renewal interval and a kill time that were usual for the old lease follow the new one.
 func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
-	if version := given.GetClusterVersion(); version != 0 && version != old.GetClusterVersion() {
-		return nil, InvalidSettingError(text.ClusterVersionIsAutomatic.With(version))
+	if version := given.GetClusterVersion(); version != 0 && version < old.GetClusterVersion() {
+		return nil, InvalidSettingError(text.ClusterVersionNeverFalls.With(old.GetClusterVersion()))
 	}
 
 	next := proto.CloneOf(old)
@@ -174,13 +173,16 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 		}
 	}
 	proto.Merge(next, given)
-	next.ClusterVersion = min(next.ClusterVersion, MaxClusterVersion) // the cluster version of a newer release would fail the range check
+
+	// The members limit the cluster version, and not the range of this release.
+	version := next.ClusterVersion
+	next.ClusterVersion = min(version, MaxClusterVersion)
 
 	next, err := SettingsWithDefaults(next)
 	if err != nil {
 		return nil, err
 	}
-	next.ClusterVersion = old.GetClusterVersion()
+	next.ClusterVersion = version
 	return next, nil
 }
 

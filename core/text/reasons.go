@@ -111,7 +111,7 @@ var (
 	Leaves                    = define("Leaves", "the VM is leaving %[1]s, and starts on another host", "")
 	LeavesDrained             = define("LeavesDrained", "the VM is leaving %[1]s, which is being drained, and starts on another host", "")
 	LeftBeforeSnapshot        = define("LeftBeforeSnapshot", "the VM left the host before the snapshot was complete", "")
-	ClusterVersionIsAutomatic = define("ClusterVersionIsAutomatic", "the cluster version is %[1]s, and rises by itself when all members support a higher one", "")
+	ClusterVersionNeverFalls = define("ClusterVersionNeverFalls", "the cluster version is %[1]s, and can't be lowered", "")
 	LiveFromTo                = define("LiveFromTo", "live from %[1]s to %[2]s", "")
 	LocalElsewhere            = define("LocalElsewhere", "is not %[2]s, which has the VM's %[1]s", "")
 	LongLeaseTooShort         = define("LongLeaseTooShort", "the long lease (%[1]s) must be longer than the lease (%[2]s)", "")

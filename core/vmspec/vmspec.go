@@ -38,8 +38,7 @@ const (
 const DefaultStopGraceMs = 20_000
 
 // ValidateVM returns the first error in a VM's name and spec, or nil. The API calls it to fail
-// early, and Apply calls it again. A change here therefore changes Apply, and needs a new
-// cluster.MaxClusterVersion.
+// early, and Apply calls it again.
 func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err

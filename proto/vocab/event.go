@@ -198,7 +198,7 @@ const (
 	EventKernelSet            EventType = "KernelSet"
 	EventImageDeleted         EventType = "ImageDeleted"
 	EventArtifactCollected    EventType = "ArtifactCollected"    // an unused file was deleted
-	EventClusterVersionRaised EventType = "ClusterVersionRaised" // all members support a newer cluster version
+	EventClusterVersionRaised EventType = "ClusterVersionRaised" // a request has needed a newer cluster version
 	EventClusterRestored      EventType = "ClusterRestored"
 	EventOldClusterOff        EventType = "OldClusterOff" // each machine from before the restore has rejoined or stays off
 )

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -226,7 +225,6 @@ func (w *env) listMismatches() (why []string) {
 
 // nodeMismatches describes the unfinished removals, restores, drains and upgrades of nodes.
 func (w *env) nodeMismatches(state *cluster.State) (why []string) {
-	commonVersion := uint32(math.MaxUint32)
 	for node := range state.Nodes {
 		if node.Lost && w.isFullyHealed() {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", node.Name, node.GetHost().GetInstances()))
@@ -243,13 +241,11 @@ func (w *env) nodeMismatches(state *cluster.State) (why []string) {
 			why = append(why, node.Name+" is empty, and its drain is not reported as done")
 		}
 
-		if machine := w.ByID(node.Id); machine != nil {
-			commonVersion = min(commonVersion, machine.MaxClusterVersion)
+		machine := w.ByID(node.Id)
+		hasOtherVersion := machine != nil && machine.MaxClusterVersion != node.MaxClusterVersion
+		if hasOtherVersion && w.isFullyHealed() {
+			why = append(why, fmt.Sprintf("%s supports cluster version %d, and its record has %d", node.Name, machine.MaxClusterVersion, node.MaxClusterVersion))
 		}
-	}
-
-	if version := state.Settings().GetClusterVersion(); version != commonVersion && w.isFullyHealed() {
-		why = append(why, fmt.Sprintf("the cluster is at version %d, and every member supports %d", version, commonVersion))
 	}
 	return why
 }

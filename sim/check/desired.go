@@ -160,7 +160,6 @@ func (e desiredStateEntry) wrongInSettings(old, now *logv1.Settings) string {
 	want := proto.CloneOf(old)
 	want.RenewMs, want.KillMs = newest.TimesForLease(old, requested.GetLeaseMs())
 	proto.Merge(want, requested)
-	want.ClusterVersion = now.ClusterVersion // follows the members
 	if !logv1.Equal(want, now) {
 		return "the settings"
 	}

@@ -65,9 +65,7 @@ func desiredStateOf(record proto.Message) proto.Message {
 	case *logv1.FloatingAddress:
 		return &logv1.FloatingAddress{Uid: r.Uid}
 	case *logv1.Meta:
-		settings := proto.CloneOf(r.Settings)
-		settings.ClusterVersion = 0 // follows the members
-		return &logv1.Meta{ClusterId: r.ClusterId, Settings: settings, Pins: r.Pins}
+		return &logv1.Meta{ClusterId: r.ClusterId, Settings: r.Settings, Pins: r.Pins}
 	case *logv1.ClusterNetwork, *logv1.Secret, *logv1.History, *logv1.HostKey, *logv1.GuestKernels,
 		*logv1.BackupConfig, *logv1.ExpectedBackup, *logv1.AlertWebhook:
 		return r

@@ -56,7 +56,6 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.TrialStart":                     "as Command.init",
 	"blixard.log.v1.PortConflict.missing_address":   "it is derived, and never stored",
 	"blixard.log.v1.Settings.dedupe_window_ms":      "drawn with the cluster: a checker assumes that it stays",
-	"blixard.log.v1.Settings.cluster_version":       "no client sets it: it rises with the members' programs",
 	"blixard.log.v1.Authority.evictions":            "the state fills it in",
 	"blixard.log.v1.Eviction":                       "as Authority.evictions",
 	"blixard.log.v1.Generation.spec_generation":     "a restore from a backup ignores it",

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -29,8 +31,8 @@ func (f Upgrade) inject(w *target) bool {
 	return true
 }
 
-// Rolling upgrades all machines except Skip, one after another. With n0, it skips none. The
-// cluster's version doesn't rise while a member lags.
+// Rolling upgrades all machines except Skip, one after another. With n0, it skips none. An operator then asks for
+// the next cluster version, which the cluster must refuse while a member lags.
 type Rolling struct {
 	Skip world.Number
 	For  time.Duration
@@ -58,5 +60,19 @@ func (f Rolling) inject(w *target) bool {
 			}
 		})
 	}
+
+	// The last daemon needs a moment to restart and to report its version.
+	w.Machines[0].RunLater(int64(f.For+3*time.Second), func() { requestNextClusterVersion(w) })
 	return true
+}
+
+func requestNextClusterVersion(w *target) {
+	if w.Phase != world.Safety {
+		return
+	}
+	operator := w.clients.Operator(w.Machines[0])
+	operator.StartTask(func() {
+		raise := &client.Operation{Verb: client.SetSettings, Settings: &logv1.Settings{ClusterVersion: world.NextClusterVersion}}
+		operator.RunOp(raise, func(*client.Operation) { operator.EndTask() })
+	})
 }

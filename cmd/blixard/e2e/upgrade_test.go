@@ -18,6 +18,8 @@ import (
 
 const nextVersion = "next-version"
 
+var raiseClusterVersion = []string{"cluster", "settings", "update", "--cluster-version", fmt.Sprint(record.MaxClusterVersion + 1)}
+
 // nextBuild returns a directory with the programs of this source, changed only to support the next cluster version.
 var nextBuild = sync.OnceValue(func() string {
 	dir := filepath.Join(bin, "next")
@@ -69,19 +71,25 @@ func TestUpgradeToNextClusterVersionKeepsVMsRunning(t *testing.T) {
 	n1.Must(createTicker("after-downgrade")...)
 
 	for _, name := range []string{"n1", "n2", "n3"} {
-		if strings.Contains(n1.Must("events"), "ClusterVersionRaised") {
-			t.Errorf("the cluster version has risen before the upgrade of %s", name)
-		}
+		n1.Fails(failure.ExitConflict, []string{name + " supports only"}, raiseClusterVersion...)
 		bed.upgrade(name)
 		n1.Must(createTicker("with-" + name)...)
 	}
-	n1.AwaitOutput("ClusterVersionRaised", "events")
 	n1.Eventually(bootTimeout, "each node has the next version", func() error {
 		if out := n1.Must("node", "list", "-o", "wide"); strings.Count(out, nextVersion) != 3 {
 			return fmt.Errorf("%s", out)
 		}
 		return nil
 	})
+
+	// That is also true after the last node's upgrade.
+	bed.On("n2").Install(bin)
+	bed.On("n2").Must("node", "restart")
+	n1.createOn("n2", createTicker("after-late-downgrade")...)
+	bed.upgrade("n2")
+	n1.Must(raiseClusterVersion...)
+	n1.AwaitOutput("ClusterVersionRaised", "events")
+
 	if out := n1.Must("logs", "--no-saved", "db"); strings.Contains(out, "start 2") {
 		t.Errorf("the upgrade has restarted a VM:\n%s", out)
 	}
@@ -107,7 +115,7 @@ func TestOldVersionRestoresEarlierBackup(t *testing.T) {
 
 	n1.Must("cluster", "save-state", "before.backup")
 	bed.upgrade("n1", "n2", "n3")
-	n1.AwaitOutput("ClusterVersionRaised", "events")
+	n1.Must(raiseClusterVersion...)
 	n1.Must(createTicker("later")...)
 	bed.On("n2").PowerOff() // the new cluster version may be only in its log
 

@@ -117,6 +117,12 @@ func (p *prediction) settings(requested *logv1.Settings) {
 		return 1000*node.Host.GetAllocated().GetVcpus() > overcommitMilli*node.Host.GetFacts().GetCapacity().GetVcpus()
 	}
 	p.must(text.OvercommitTooLow, overcommitMilli < old.VcpuOvercommitMilli && p.anyNode(isOverbooked))
+
+	isOlder := func(node *logv1.Node) bool {
+		hasLeft := node.Lost && node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
+		return !hasLeft && node.MaxClusterVersion < requested.ClusterVersion
+	}
+	p.must(text.ClusterVersionUnsupported, requested.ClusterVersion > old.ClusterVersion && p.anyNode(isOlder))
 }
 
 // keepsRole reports whether a user is a local one of a server, or of a node whose local users all have a role.

@@ -166,6 +166,7 @@ func (c *settingsGetCmd) Run(cli *cmdclient.Client) error {
 
 type settingsUpdateCmd struct {
 	SettingsFlags
+	ClusterVersion uint32 `placeholder:"2" help:"Raise the cluster version after an upgrade, so that no node can return to an older Blixard."`
 }
 
 func (c *settingsUpdateCmd) Run(cli *cmdclient.Client) error {
@@ -185,6 +186,7 @@ func (c *settingsUpdateCmd) Run(cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
+	given.ClusterVersion = c.ClusterVersion
 
 	return cli.RunChange(func(id string) error {
 		updated, err := cli.API.Cluster.UpdateSettings(cli.Context(), &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
@@ -237,6 +239,6 @@ func showSettings(cli *cmdclient.Client, settings *blixardv1.Settings) error {
 	row("catch-up-rate", output.Size(settings.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
 
 	row("request-retention", text(settings.GetRequestRetention()), "how long a repeated request gets the first answer")
-	row("cluster-version", fmt.Sprint(settings.GetClusterVersion()), "the features that all members support")
+	row("cluster-version", fmt.Sprint(settings.GetClusterVersion()), "the version of the stored formats, which each node must support")
 	return cli.Print(settings, table)
 }

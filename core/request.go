@@ -127,7 +127,9 @@ func (s *server) handleForward(f *logv1.Forward) {
 		return // the sender repeats them
 	}
 	for _, cmd := range f.GetCommands() {
-		if cmd.GetRequestId() != "" && ClientOp(cmd) {
+		// The operation of a newer release gets a refusal, so that its client does not wait.
+		isNewer := cmd.GetOp() == nil && len(cmd.ProtoReflect().GetUnknown()) > 0
+		if cmd.GetRequestId() != "" && (ClientOp(cmd) || isNewer) {
 			s.leading.queueRequest(cmd)
 		}
 	}

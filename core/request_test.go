@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -305,6 +306,18 @@ func TestOnlyLeaderProposesForwardedClientOperations(t *testing.T) {
 	r.expect(r.campaign().commit().step(r.envelopeFrom(peerID, e)).proposals(), cmd.GetCordon())
 	r.expectNone(r.step(r.envelopeFrom(thirdID, e)).proposals())
 	r.expectNone(r.step(r.envelopeFrom(hostID, e)).proposals())
+}
+
+// The sender would otherwise wait until its timeout, and then report an unknown outcome.
+func TestLeaderDecidesForwardedOperationOfNewerRelease(t *testing.T) {
+	const unusedNumber = 2000
+	cmd := &logv1.Command{RequestId: requestID(1)}
+	cmd.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, unusedNumber, protowire.BytesType), nil))
+	forward := &logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{cmd}}}}
+
+	r := newRig(t).lead()
+	r.step(r.envelopeFrom(peerID, forward)).commit()
+	r.expect(r.node.View().Answer(cmd).GetError().GetReason(), text.RequestOfNewerRelease.Name)
 }
 
 // An expired id proves that the request was not executed, unless the server has skipped entries.

@@ -5,8 +5,8 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
@@ -102,65 +102,11 @@ func checkNoUnknown(m any) error {
 		return nil
 	}
 
-	if path, found := findUnknownField(msg.ProtoReflect()); found {
+	if path, found := logv1.FindUnknownField(msg); found {
 		return apierr.Invalid(path,
 			"the message has a field that this server does not support", "use a client of this server's version, or upgrade the server")
 	}
 	return nil
-}
-
-// findUnknownField returns the path of the first nested message that has unknown fields.
-func findUnknownField(message protoreflect.Message) (path string, found bool) {
-	if len(message.GetUnknown()) > 0 {
-		return "", true
-	}
-
-	// Range would read each scalar too.
-	fields := message.Descriptor().Fields()
-	for i := range fields.Len() {
-		field := fields.Get(i)
-		if field.Message() == nil || !message.Has(field) {
-			continue
-		}
-
-		inner, found := findUnknownInValue(field, message.Get(field))
-		if !found {
-			continue
-		}
-		if inner == "" {
-			return string(field.Name()), true
-		}
-		return string(field.Name()) + "." + inner, true
-	}
-	return "", false
-}
-
-// findUnknownInValue is findUnknownField for the value of a field that is a message, a list of messages or a map.
-func findUnknownInValue(field protoreflect.FieldDescriptor, value protoreflect.Value) (path string, found bool) {
-	switch {
-	case field.IsMap():
-		if field.MapValue().Message() == nil {
-			return "", false
-		}
-		for _, element := range value.Map().Range {
-			if path, found := findUnknownField(element.Message()); found {
-				return path, true
-			}
-		}
-		return "", false
-
-	case field.IsList():
-		list := value.List()
-		for i := range list.Len() {
-			if path, found := findUnknownField(list.Get(i).Message()); found {
-				return path, true
-			}
-		}
-		return "", false
-
-	default:
-		return findUnknownField(value.Message())
-	}
 }
 
 // hideVariables is an interceptor that passes each answer through gate.HideVariables, so that no handler can omit that.

@@ -59,6 +59,19 @@ func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
 	return nil
 }
 
+// checkKnown refuses a request with an operation or a field of a newer release. Suppose that n2 is upgraded, accepts a VM
+// with a new field, and forwards it to the older leader n1. Otherwise n1 would ignore the field, or store it without
+// raising the cluster version. The reports of newer hosts are not requests, and their new fields are ignored.
+func checkKnown(cmd *logv1.Command) *logv1.Response {
+	if cmd.RequestId == "" {
+		return nil
+	}
+	if _, found := logv1.FindUnknownField(cmd); found {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RequestOfNewerRelease)
+	}
+	return nil
+}
+
 // limitsClusterVersion reports whether the cluster must stay at a cluster version that a node supports.
 func limitsClusterVersion(n *logv1.Node) bool {
 	return !isRemnant(n)

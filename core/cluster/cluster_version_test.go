@@ -3,6 +3,9 @@ package cluster
 import (
 	"testing"
 
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -92,4 +95,23 @@ func TestClusterVersionNeverFalls(t *testing.T) {
 	s.accept(settingsOp(fields{"KillMs": 6000}))
 	s.refuse(settingsOp(fields{"ClusterVersion": MaxClusterVersion}), codeInvalid, text.SettingsInvalid, text.ClusterVersionNeverFalls.With(nextVersion))
 	wantEqual(t, s.Settings().ClusterVersion, nextVersion)
+}
+
+// withNewField adds a field that only a newer release has.
+func withNewField[M proto.Message](m M) M {
+	const unusedNumber = 2000
+	m.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, unusedNumber, protowire.VarintType), 1))
+	return m
+}
+
+func TestRequestOfNewerReleaseIsRefused(t *testing.T) {
+	for name, request := range map[string]proto.Message{
+		"a new operation":           withNewField(&logv1.Command{}),
+		"a new field of a request":  withNewField(&logv1.DeleteVMOp{Name: "web"}),
+		"a new field inside a spec": &logv1.CreateVMOp{Name: "db", Spec: withNewField(statelessSpec())},
+	} {
+		t.Run(name, func(t *testing.T) {
+			webScene(t, statelessSpec()).refuse(request, codePrecondition, text.RequestOfNewerRelease)
+		})
+	}
 }

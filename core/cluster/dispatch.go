@@ -38,6 +38,9 @@ func (tx *tx) checkCommand() *logv1.Response {
 	if refusal := tx.checkRequestID(); refusal != nil {
 		return refusal
 	}
+	if refusal := checkKnown(tx.cmd); refusal != nil {
+		return refusal
+	}
 
 	// The caller's rights and sessions are checked here, because it may have lost them since the command was proposed.
 	if err := tx.AllowedCommand(tx.cmd); err != nil {

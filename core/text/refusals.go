@@ -81,6 +81,8 @@ var (
 		"install the cluster's version of Blixard on this machine, run 'blixard node restart', and repeat the command")
 	ClusterVersionUnsupported = define("ClusterVersionUnsupported", "the request needs cluster version %[1]s, and %[2]s supports only %[3]s",
 		"install the newer version of Blixard on each node that 'blixard node list -o wide' shows with an older one, and repeat the command")
+	RequestOfNewerRelease = define("RequestOfNewerRelease", "the request uses a feature that the leader's version of Blixard does not have",
+		"install the newer version of Blixard on each node that 'blixard node list -o wide' shows with an older one, and repeat the command")
 	MachineNotListed = define("MachineNotListed",
 		"%[1]s has not rejoined, and is not among the machines that are off",
 		"repeat the command: the list of machines has changed")

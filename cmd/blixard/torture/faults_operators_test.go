@@ -49,6 +49,8 @@ func migrate(s *strike) {
 
 func restartVM(s *strike) { s.try(operatorTimeout, "vm", "restart", pick(s.random, s.vmNames())) }
 
+func patchGuests(s *strike) { s.try(operatorTimeout, "kernel", "upgrade") }
+
 // endContainer restarts one container of the pod, or ends its program, so that the restart policy must do that.
 func endContainer(s *strike) {
 	if !slices.Contains(s.vmNames(), e2e.LedgerPod) {

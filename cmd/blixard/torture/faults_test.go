@@ -69,6 +69,7 @@ var tortureFaults = []faultKind{
 	{"deploy", 30, overlaps, deploy},
 	{"snapshot", 20, overlaps, snapshot},
 	{"restart-vm", 10, overlaps, restartVM},
+	{"patch-guests", 10, overlaps, patchGuests},
 	{"end-container", 10, overlaps, endContainer},
 	{"restart-daemon", 10, overlaps, restartDaemon},
 	{"reboot", 15, overlaps, reboot},

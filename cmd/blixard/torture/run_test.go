@@ -31,7 +31,7 @@ import (
 //	machines_test.go    the machines, their processes, and the commands of an operator
 //	subjects_test.go    the table of what runs in the cluster; subject_* has each with its clients
 //	faults_test.go      the table of faults; faults_* has each group
-//	upgrade_test.go     the upgrade from the previous release
+//	upgrade_test.go     the upgrade from the previous release, and the way back
 //	witness_test.go     reads the CPU time of hypervisors
 //	recovery_test.go    waits for health, and lists what is left over
 
@@ -80,9 +80,9 @@ type tortureRun struct {
 	// restoring is locked during a restore of the cluster, which invalidates the revisions that clients have read.
 	restoring sync.RWMutex
 
-	// upgrading is locked during an upgrade. It guards outdated, the machines that still have the previous programs.
-	upgrading sync.Mutex
-	outdated  []*tortureMachine
+	// installing is locked during an installation, and guards rounds.
+	installing sync.Mutex
+	rounds     []installRound // the unfinished ones
 
 	mu          sync.Mutex
 	record      torture.Record
@@ -127,7 +127,7 @@ func TestTorture(t *testing.T) {
 	}
 
 	endLastingFaults := r.beginLastingFaults()
-	isHealthy := r.runStorms(storms) && r.awaitHealth("after the last fault") && r.await("the end of the upgrade", r.checkUpgraded)
+	isHealthy := r.runStorms(storms) && r.awaitHealth("after the last fault") && r.finishUpgrade()
 	endLastingFaults()
 	stopClients()
 	r.saveState()
@@ -186,7 +186,8 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 	var faults sync.WaitGroup
 	defer faults.Wait()
 
-	upgradesInStorm := torture.UpgradesInStorm(len(r.machines), len(storms))
+	installs := len(r.rounds) * len(r.machines)
+	installsInStorm := torture.InstallsInStorm(installs, len(storms))
 	zero := time.Now()
 	end := zero.Add(tortureLength())
 	for _, storm := range storms {
@@ -195,10 +196,10 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 			break
 		}
 
-		// A fault that is alone waits for this upgrade.
+		// A fault that is alone waits for this installation.
 		faults.Go(func() {
-			if upgrade := storm.Upgrade(); r.sleep(upgrade.Delay) {
-				r.upgradeMachines(upgrade, upgradesInStorm)
+			if install := storm.Install(); r.sleep(install.Delay) {
+				r.installOnMachines(install, installsInStorm)
 			}
 		})
 
@@ -229,7 +230,7 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 
 	// Long waits may have used up the time before each machine has had its storm.
 	faults.Wait()
-	r.upgradeMachines(torture.Fault{Kind: torture.Upgrade}, len(r.machines))
+	r.installOnMachines(torture.Fault{Kind: torture.Install}, installs)
 	return true
 }
 

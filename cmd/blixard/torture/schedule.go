@@ -81,20 +81,20 @@ func (s Storm) Length() (length time.Duration) {
 // IsAlone reports whether the storm is one fault that no other one may overlap.
 func (s Storm) IsAlone() bool { return s.Faults[0].Alone }
 
-// Upgrade gives one machine the new programs. It is in no deck, because it hits each machine exactly once.
-var Upgrade = Kind{Name: "upgrade"}
+// Install gives one machine the programs of another version. It is in no deck, because its order is fixed.
+var Install = Kind{Name: "install"}
 
-// Upgrade returns an upgrade that begins with the last fault of the storm, and aims at the role of the first one.
-func (s Storm) Upgrade() Fault {
+// Install returns an installation that begins with the last fault of the storm, and aims at the role of the first one.
+func (s Storm) Install() Fault {
 	first := s.Faults[0]
 	last := s.Faults[len(s.Faults)-1]
-	return Fault{Kind: Upgrade, Role: first.Role, Seed: first.Seed + 1, Delay: last.Delay}
+	return Fault{Kind: Install, Role: first.Role, Seed: first.Seed + 1, Delay: last.Delay}
 }
 
-// UpgradesInStorm returns how many machines each storm must upgrade, so that the first quarter of the storms upgrades all.
-func UpgradesInStorm(machines, storms int) int {
-	early := max(1, storms/4)
-	return (machines + early - 1) / early
+// InstallsInStorm returns how many installations each storm needs, so that the first half of the storms has all.
+func InstallsInStorm(installs, storms int) int {
+	early := max(1, storms/2)
+	return (installs + early - 1) / early
 }
 
 // dealer draws kinds from a shuffled deck, so that each kind occurs once before any occurs again.

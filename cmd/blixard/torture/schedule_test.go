@@ -56,14 +56,14 @@ func TestNothingOverlapsAFaultThatIsAlone(t *testing.T) {
 	}
 }
 
-func TestUpgradesEndEarly(t *testing.T) {
-	const machines = 5
+func TestInstallationsEndEarly(t *testing.T) {
+	const installs = 15
 	for name, c := range map[string]struct{ storms, want int }{
-		"a long run upgrades one machine in each storm": {storms: 40, want: 1},
-		"a remainder needs no later storm":              {storms: 8, want: 3},
-		"a short run upgrades all in its first storm":   {storms: 2, want: machines},
+		"a long run has one in each storm":       {storms: 40, want: 1},
+		"a remainder needs no later storm":       {storms: 8, want: 4},
+		"a short run has all in its first storm": {storms: 2, want: installs},
 	} {
-		if got := UpgradesInStorm(machines, c.storms); got != c.want {
+		if got := InstallsInStorm(installs, c.storms); got != c.want {
 			t.Errorf("%s: got %d, want %d", name, got, c.want)
 		}
 	}

@@ -12,12 +12,17 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
-	"github.com/blixard/blixard/core/record"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A cluster begins with the programs of testdata/releases/previous. Its machines get those of the working tree during
-// the first storms. The operator's commands are always those of the working tree.
+// A cluster begins with the programs of testdata/releases/previous. During the first storms, its machines get those of the
+// working tree, go back, and get the new ones again. The operator's commands are always those of the working tree.
+
+// installRound gives each machine the same programs, one machine after the other.
+type installRound struct {
+	isPrevious bool
+	programs   string // a directory
+	waiting    []*tortureMachine
+}
 
 // previousVersionPrefix starts the version of the programs from scripts/build-previous.
 const previousVersionPrefix = "previous-"
@@ -28,7 +33,11 @@ func (r *tortureRun) installFirstPrograms() {
 	programs := e2e.ProgramDir()
 	if *torturePlants == "" {
 		programs = r.buildPrevious()
-		r.outdated = slices.Clone(r.machines)
+		r.rounds = []installRound{
+			{programs: e2e.ProgramDir(), waiting: slices.Clone(r.machines)},
+			{isPrevious: true, programs: programs, waiting: slices.Clone(r.machines)},
+			{programs: e2e.ProgramDir(), waiting: slices.Clone(r.machines)},
+		}
 	}
 
 	for _, m := range r.machines {
@@ -49,7 +58,10 @@ func (r *tortureRun) buildPrevious() (dir string) {
 
 // requirePreviousVersion ends a run whose upgrade would prove nothing.
 func (r *tortureRun) requirePreviousVersion() {
-	for _, m := range r.outdated {
+	if len(r.rounds) == 0 {
+		return
+	}
+	for _, m := range r.machines {
 		version := orPanic(m.Status()).Status.GetVersion()
 		if !strings.HasPrefix(version, previousVersionPrefix) {
 			r.t.Fatalf("%s begins with the version %q, and not with the previous one", m.Name, version)
@@ -69,37 +81,46 @@ func (m *tortureMachine) install(from string) {
 	}
 }
 
-// upgradeMachines upgrades at most count machines, one after the other.
-func (r *tortureRun) upgradeMachines(fault torture.Fault, count int) {
-	r.upgrading.Lock()
-	defer r.upgrading.Unlock()
+// installOnMachines does at most count installations, one after the other.
+func (r *tortureRun) installOnMachines(fault torture.Fault, count int) {
+	r.installing.Lock()
+	defer r.installing.Unlock()
 
-	for range min(count, len(r.outdated)) {
-		if r.ctx.Err() == nil {
-			r.injectWith(upgradeMachine, fault)
+	for range count {
+		if len(r.rounds) > 0 && r.ctx.Err() == nil {
+			r.injectWith(installOnMachine, fault)
 		}
 	}
 }
 
-// upgradeMachine takes the steps of the package on the first outdated candidate. A daemon that another fault keeps down
-// starts with the new program after that fault.
-func upgradeMachine(s *strike) {
-	isOutdated := func(m *tortureMachine) bool { return slices.Contains(s.outdated, m) }
-	m := s.candidates[slices.IndexFunc(s.candidates, isOutdated)]
-	s.outdated = slices.DeleteFunc(s.outdated, func(other *tortureMachine) bool { return other == m })
+// installOnMachine takes the steps of the package on the first candidate that waits in this round. A daemon that another
+// fault keeps down starts with the installed program after that fault.
+func installOnMachine(s *strike) {
+	round := &s.rounds[0]
+	isWaiting := func(m *tortureMachine) bool { return slices.Contains(round.waiting, m) }
+	m := s.candidates[slices.IndexFunc(s.candidates, isWaiting)]
+	round.waiting = slices.DeleteFunc(round.waiting, func(other *tortureMachine) bool { return other == m })
+	if len(round.waiting) == 0 {
+		s.rounds = s.rounds[1:]
+	}
 
-	s.describe("%s", m.Name)
-	m.install(e2e.ProgramDir())
+	if round.isPrevious {
+		s.describe("%s goes back", m.Name)
+	} else {
+		s.describe("%s is upgraded", m.Name)
+	}
+	m.install(round.programs)
 	m.mu.Lock()
 	m.Signal(syscall.SIGTERM)
 	m.mu.Unlock()
 
-	if s.await("the new daemon of "+m.Name, func() error { return m.checkNewDaemon(s.ctx) }) {
-		s.describe("the new daemon of %s runs beside these old programs: %v", m.Name, m.oldProcesses())
+	if s.await("the installed daemon of "+m.Name, func() error { return m.checkDaemon(s.ctx, round.isPrevious) }) {
+		s.describe("the daemon of %s runs beside these replaced programs: %v", m.Name, m.oldProcesses())
 	}
 }
 
-func (m *tortureMachine) checkNewDaemon(ctx context.Context) error {
+// checkDaemon returns an error unless the daemon responds, and is the previous or the new one.
+func (m *tortureMachine) checkDaemon(ctx context.Context, wantPrevious bool) error {
 	ctx, cancel := context.WithTimeout(ctx, briefly)
 	defer cancel()
 	cluster, err := m.Node.Node.Status(ctx)
@@ -107,7 +128,8 @@ func (m *tortureMachine) checkNewDaemon(ctx context.Context) error {
 		return err
 	}
 
-	if version := cluster.Status.GetVersion(); strings.HasPrefix(version, previousVersionPrefix) {
+	version := cluster.Status.GetVersion()
+	if strings.HasPrefix(version, previousVersionPrefix) != wantPrevious {
 		return fmt.Errorf("the daemon of %s has the version %s", m.Name, version)
 	}
 	return nil
@@ -124,11 +146,17 @@ func (m *tortureMachine) oldProcesses() (old []hostProcess) {
 	return old
 }
 
-// checkUpgraded requires new daemons and routers, and the newest cluster version.
-// Shims and block servers may last as long as their VMs.
+// finishUpgrade gives the guests of a healthy cluster the new agent, and reports whether the upgrade is then complete.
+func (r *tortureRun) finishUpgrade() bool {
+	return r.await("the new daemons and routers", r.checkUpgraded) &&
+		r.await("the new agent in each guest", r.patchOutdatedGuests) &&
+		r.awaitHealth("after the upgrade")
+}
+
+// checkUpgraded requires new daemons and routers. Shims and block servers may last as long as their VMs.
 func (r *tortureRun) checkUpgraded() error {
 	for _, m := range r.machines {
-		if err := m.checkNewDaemon(r.ctx); err != nil {
+		if err := m.checkDaemon(r.ctx, false); err != nil {
 			return err
 		}
 		for _, p := range m.oldProcesses() {
@@ -137,15 +165,18 @@ func (r *tortureRun) checkUpgraded() error {
 			}
 		}
 	}
+	return nil
+}
 
-	ctx, cancel := context.WithTimeout(r.ctx, briefly)
-	defer cancel()
-	settings, err := r.api.API.Cluster.GetSettings(ctx, &blixardv1.GetSettingsRequest{})
-	if err != nil {
+// patchOutdatedGuests takes the last step of docs/guides/upgrade.md, and returns an error if a VM is still outdated.
+func (r *tortureRun) patchOutdatedGuests() error {
+	if err := r.blixard(*tortureTimeout/2, "kernel", "upgrade").asError(); err != nil {
 		return err
 	}
-	if settings.ClusterVersion != record.MaxClusterVersion {
-		return fmt.Errorf("the cluster is at version %d, and not at %d", settings.ClusterVersion, record.MaxClusterVersion)
+
+	outdated := r.blixard(briefly, "kernel", "outdated", "-o", "name")
+	if outdated.out != "" {
+		return fmt.Errorf("these VMs are outdated: %s", outdated.out)
 	}
-	return nil
+	return outdated.asError()
 }

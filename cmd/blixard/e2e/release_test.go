@@ -19,7 +19,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
-	"github.com/blixard/blixard/cmd/blixard/version"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/core/cluster"
@@ -35,10 +34,7 @@ import (
 func forEachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	releases := orPanic(filepath.Glob("../../../testdata/releases/[0-9]*"))
 	if len(releases) == 0 {
-		if !strings.HasSuffix(version.Number(), "-dev") {
-			t.Fatal("testdata/releases has no release: run scripts/store-release")
-		}
-		t.Skip("formats may change until the first release")
+		t.Fatal("testdata/releases has no release: run scripts/store-release")
 	}
 	for _, release := range releases {
 		t.Run(filepath.Base(release), func(t *testing.T) { test(t, release) })

@@ -1,8 +1,8 @@
 // Package check compares a simulated run with Blixard's guarantees. sim/README.md lists the checkers,
 // and docs/spec/promises.md the promises that each of them guards.
 //
-// Each checker has a file with its name. Most checkers subscribe to events of the world, and fail the run
-// at the first event that breaks a promise:
+// Each checker has a file with its name, except "drills" (package drill). Most checkers subscribe to events of the
+// world, and fail the run at the first event that breaks a promise:
 //
 //	func (ck *devicesChecker) subscribe(w *env) {
 //		on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
@@ -10,7 +10,7 @@
 //
 // The others need a whole history or a healed world, and run when a method of [Checkers] is called.
 //
-// A checker has its own model, and reads the real state of the machines, never what a daemon reports.
+// A checker has its own model, and reads the real state of the machines. Some also read the status of a node.
 // Each checker counts its checks, so that a soak can tell whether it was active.
 //
 // # What a checker reads

@@ -1,11 +1,12 @@
 // Package client simulates the users and operators of a cluster. A [Pool] has all those of one world.
 //
 // A client runs one [Operation] at a time, through any server. Without a response, the client retries at
-// another server with the same request id. After a few attempts it gives up, and the outcome stays
-// unknown. [Pool.History] records the start, end and result of each operation, for checkers.
+// another server with the same request id. After a few attempts (for an operator, a minute) it gives up,
+// and the outcome stays unknown. [Pool.History] records the start, end and result of each operation, for
+// checkers. It omits those that were denied for lack of permission.
 //
 // A client decides on a command of the log. With Workload.PublicAPI, it sends the call that stands for that command
-// (package public). A command that no call expresses goes directly to the node.
+// (package public). A command that no call expresses, or that has no credential, goes directly to the node.
 //
 // Two clients share one principal. Request ids contain the last revision that the client received,
 // and never depend on its clock.

@@ -1,6 +1,6 @@
 // Package drill disturbs a converged cluster once, and expects an exact result.
 //
-// While faults overlap, almost any delay or expired lease is legitimate. So a run ends with a drill,
+// While faults overlap, almost any delay or expired lease is legitimate. So most runs end with a drill,
 // which can check the documented times. Unlike a story, a drill begins in the state that the random run
 // has left. sim/README.md lists the drills.
 package drill

@@ -14,7 +14,7 @@
 // To change planted bugs, or code around them, put them into the working tree with 'scripts/mutants
 // edit'. Afterwards, 'scripts/mutants save' takes them out.
 //
-// A bug is searched for in one seed after the other, as in a soak. Where several faults must
+// A bug is searched for in one seed of the profile "swarm" after the other. Where several faults must
 // coincide, a [sim.Story] injects just those faults. A story must pass without its bug. A bug counts
 // as caught only by a check that the table names. If another one reports it by accident, the bug's
 // own check may not work.

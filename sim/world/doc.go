@@ -4,8 +4,9 @@
 // # The model
 //
 // A [World] is a queue, ordered by time and sequence number. The world pops the next item, adds it to
-// the trace hash and handles it, which may push further items. There are no goroutines and no real
-// clock. Times are nanoseconds of real time: the world's time, as opposed to the clock of a machine.
+// the trace hash and handles it, which may push further items. There is no real clock, and the only
+// goroutines are the coroutines of API calls (api.go). Times are nanoseconds of real time: the world's
+// time, as opposed to the clock of a machine.
 //
 //	queue ──► World ──► Machine ──► Daemon ──► core.Node       the same code
 //	  ▲          │         ├──────► Dir ──► Shim ──► shim.StateMachine   as production
@@ -31,7 +32,7 @@
 //
 // # Determinism
 //
-// Each choice comes from a named stream of the seed ([World.Stream]). The names of streams and the texts
+// Each choice comes from a named stream of the seed ([World.Stream]). The name of a stream seeds it, and the texts
 // of [World.TraceText] enter the trace hash, so a change to one changes the run of each seed.
 //
 // etcd's Raft draws its election timeouts from the global crypto/rand.Reader. A World replaces that

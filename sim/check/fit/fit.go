@@ -1,5 +1,6 @@
 // Package fit has the checkers' own rules for whether a host suits a VM. They share no code with the scheduler,
-// so that a mistake in its rules shows as a difference. Each rule reads only records, and a checker combines those that it needs.
+// except functions that read a spec, so that a mistake in its rules shows as a difference. Each rule reads only records,
+// and a checker combines those that it needs.
 package fit
 
 import (

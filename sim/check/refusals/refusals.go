@@ -6,8 +6,8 @@
 // A refusal without a rule passes, because predicting all of them would repeat the product. So that the cluster can't
 // pass by refusing everything, a soak fails for an operation that it never accepts: see check.NeverAccepted.
 //
-// A refusal by the scheduler is required for missing vCPUs, memory, disk space and labels. The checkers of placements
-// judge the other obstacles. The checker "access" predicts the refusals for roles.
+// A refusal by the scheduler is required for missing vCPUs, memory, disk space, labels and CPU models. The checkers of
+// placements judge the other obstacles. The checker "access" predicts the refusals for roles.
 package refusals
 
 import (

@@ -5,6 +5,7 @@
 // resource in an answer with its record.
 //
 // Two fields correspond if they have the same name apart from their units, so a new field is covered without a change here.
+// The table renamed has the exceptions.
 package public
 
 import (

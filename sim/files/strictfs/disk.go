@@ -7,7 +7,7 @@
 //	size      each growth and each truncation is kept or lost, so a file may end with zeros in the place of its data
 //	names     each creation, link, rename and removal is kept or lost; a lost directory loses its files
 //
-// A failed sync stores a random part too, and forgets the rest, which stays readable until the cache is dropped.
+// A failed sync of a file stores a random part too, and forgets the rest, which stays readable until the cache is dropped.
 //
 // A [Process] is the vfs.FS of one process, and draws the faults. One process runs at a time, so each lock is free.
 // The number of random draws depends on the sequence of operations, and not on their sizes or data.

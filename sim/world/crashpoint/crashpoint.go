@@ -3,10 +3,11 @@
 // A crash point kills a process just before or just after one of its external effects. So the effect
 // is either missing, or done without the process having recorded it.
 //
-// A swarm enables a quarter of the points, or only rare ones. An enabled point crashes its process
-// with probability 1/4. Rare points are enabled with probability 3/4, and crash with probability 1/2
-// until their first crash. Such a crash is an ordinary failpoint: (CrashBeforeWrite n1 2s). An
-// enumeration tries every point, one per run: see sim.CrashPoints.
+// Half of a swarm's seeds enable a quarter of the points, or only rare ones. An enabled point crashes its
+// process with probability 1/4, but a [Busy] one is disabled for a while after a crash. Rare points are
+// enabled with probability 3/4, and crash with probability 1/2 until their first crash. Such a crash is an
+// ordinary failpoint: (CrashBeforeWrite n1 2s). An enumeration tries every point that a story passes, one
+// per run: see sim.CrashPoints.
 package crashpoint
 
 import (

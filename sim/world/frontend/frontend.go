@@ -10,6 +10,7 @@
 //   - TLS. A call states its credential, and the signature of a ticket is the name of a key.
 //   - The keyring. The value of a secret is stored as it is.
 //   - The gate's repeated check of an open request, which runs on a timer.
+//   - api.Membership. No port is opened, and no host is reached.
 //
 // A handler that calls a host, restic or a registry must not be served. [Server.Admit] runs only its gate.
 package frontend

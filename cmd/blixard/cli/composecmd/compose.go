@@ -1,5 +1,5 @@
-// Package composecmd is 'blixard compose', with which the lines of an application's guide can be copied. Each command
-// finds the project as Compose does, and then calls 'blixard deploy' or one of Docker's commands.
+// Package composecmd is 'blixard compose', with which the lines of an application's guide can be copied. Each command except ls
+// finds the project as Compose does. Most then call 'blixard deploy' or one of Docker's commands.
 package composecmd
 
 import (

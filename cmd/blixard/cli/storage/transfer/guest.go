@@ -2,8 +2,8 @@
 //
 //	Source ── tar ──► temporary VM with the volume ── tar ──► Target
 //
-// A host never mounts the file system of a guest, so a temporary VM mounts the volume. Its image is empty, and its
-// program is Blixard's agent. That program ends with its client, and the cluster then deletes the VM.
+// A host never mounts the file system of a guest, so a temporary VM mounts the volume. Its image is empty, or has
+// e2fsck for a check. Its program is Blixard's agent. That program ends with its client, and the cluster then deletes the VM.
 //
 // Each archive passes an archive.Relay, which writes the end mark only if all went well. A receiver keeps nothing of an
 // archive without that mark.

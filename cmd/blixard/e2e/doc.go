@@ -9,7 +9,7 @@
 //
 // A dialogue of commands and their output is a file in testdata/script; see TestScripts.
 //
-// The files without _test are the harness that package torture shares, through export.go. They can't use the other files.
+// The files without _test are the harness that package torture shares, mostly through export.go. They can't use the other files.
 //
 // Each feature has one short test with real guests. The other long tests call testtier.SkipUnlessSlow, and run
 // in scripts/test-slow. With -short, no test runs.

@@ -1,6 +1,6 @@
 // Package placement finds the hosts that are candidates for a VM. Package schedule chooses among them.
 //
-//	records of nodes ──► HostOf ──► Index ──► the hosts that may fit, best first ──► package schedule
+//	records of nodes ──► HostOf ──► Index ──► the hosts that may fit, emptiest first ──► package schedule
 //	                                  │
 //	                                  └──► Ledger: the same, after the moves that are planned so far
 //

@@ -18,7 +18,7 @@
 //   - Pausing a paused guest, or resuming a running one, is rejected.
 //   - A guest that is booting misses a press of the power button.
 //   - The jailer really confines the program that it executes.
-//   - Firecracker exits on a reset, but not on a power-off, and has its real exit codes.
+//   - Firecracker exits on a reset, and has its real exit codes. Its guest resets instead of powering off.
 //   - cloud-hypervisor reboots the guest in the same process, and logs resets and panics as events.
 //   - Saving a snapshot requires a paused guest and new files.
 //   - Loading requires the same version, no existing machine, and all disks and taps. The guest

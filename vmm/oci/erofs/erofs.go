@@ -1,7 +1,7 @@
-// Package erofs writes EROFS file systems: the read-only root of a VM with a container image.
+// Package erofs writes EROFS file systems, such as the read-only root of a VM with a container image.
 //
-// A file system is written in one pass. File data comes first, as it arrives, and the metadata
-// follows:
+// A file system is written in one pass, unless removed files leave gaps to close. File data comes first,
+// as it arrives, and the metadata follows:
 //
 //	block 0    superblock
 //	block 1..  data of files, each from the beginning of a block

@@ -12,7 +12,7 @@
 // The reader, the writer and the JSON schema apply these rules to the descriptors of the API. So a
 // new field of VMSpec needs no code here.
 //
-// The files of a [Project] also have other kinds of documents: see [ReadProject].
+// The files of a [Project] also have other kinds of documents, and VMs with more fields, such as replicas: see [ReadProject].
 //
 // A mistake in a file must not change a VM. So the reader rejects all that it would otherwise have
 // to ignore, except top-level fields that begin with x-. The reader checks only the form of a spec,

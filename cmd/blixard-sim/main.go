@@ -1,7 +1,7 @@
 // Command blixard-sim runs simulated clusters: one seed, or many in parallel processes until a check
 // fails. The command can shrink a failure to a few lines.
 //
-//	blixard-sim run    WORLD [-events] [-follow NAMES] [-until STEP]
+//	blixard-sim run    WORLD [-events] [-follow NAMES] [-until WHEN]
 //	blixard-sim soak   -seeds K [-first N] [-jobs J] [-out DIR]
 //	blixard-sim soak   -hours H [-report FILE]
 //	blixard-sim double -seeds K [-against PROGRAM]
@@ -87,7 +87,7 @@ func dispatchCommand(args []string) int {
 
 func printUsage() int {
 	fmt.Fprint(os.Stderr, `usage:
-  blixard-sim run WORLD [-events] [-until STEP]       run one world
+  blixard-sim run WORLD [-events] [-until WHEN]       run one world
   blixard-sim soak -seeds K [-first N] [-jobs J]      run many seeds, with a process per core, until one fails
   blixard-sim soak -hours H [-report FILE]            run as many seeds as possible
   blixard-sim double -seeds K [-against PROGRAM]      run each seed in two processes

@@ -53,7 +53,7 @@ func Lookup(name string) (Mutant, bool) {
 	return All[i], true
 }
 
-// Seeds returns m without its story and Harder, so that it is searched as in a soak.
+// Seeds returns m without its story and Harder, so that it is searched in seeds of the profile "swarm".
 func (m Mutant) Seeds() Mutant {
 	m.Story = nil
 	m.Config = sim.Config{}

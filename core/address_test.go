@@ -284,7 +284,12 @@ func TestEachStartIsRecordedWithOneEntry(t *testing.T) {
 
 func TestLeaderRecordsItsOwnStart(t *testing.T) {
 	s := newAddressCluster(t, 3)
-	s.expectMember(s.leader())
+	s.run(3 * second)
+
+	// The start number of a process is the seed of its configuration.
+	leader := s.leader()
+	expectEqual(t, "the recorded start of the leader", s.record(leader.node.id.Name).Start, leader.node.cfg.Seed)
+	s.expectMember(leader)
 }
 
 func TestRestartedServerSendsEachOtherServerOneHello(t *testing.T) {
@@ -529,6 +534,8 @@ func TestOriginalCompletesNoQuorumOnceItsCloneIsProposed(t *testing.T) {
 
 func TestProposedCloneIsAdmittedWhenTheQuorumReturns(t *testing.T) {
 	s := newUncommittedClone(t)
+
+	// Without a quorum, a steps down. After its restart, the proposal exists only as an uncommitted entry on its disk.
 	s.run(5 * second)
 	s.restart("a")
 

@@ -168,7 +168,23 @@ func TestLeaderFencesHostWhenItsWindowEnds(t *testing.T) {
 }
 
 func TestLeaderRepeatsFenceThatHadNoEffect(t *testing.T) {
-	runCases(t, fenceCases(), func(r *rig, c fenceCase) {
+	runCases(t, map[string]fenceCase{
+		"short fence": {
+			host:      edits{isSuspect, awaitsFence},
+			heartbeat: hostHeartbeat(),
+			wantStart: lastHeartbeatAt, wantWait: fenceWindow(shortMs),
+		},
+		"long fence": {
+			host:      edits{isFenced},
+			heartbeat: hostHeartbeat(),
+			wantStart: firstCheckAt, wantWait: fenceWindow(longMs), wantLong: true,
+		},
+		"declared off": {
+			host:      edits{isFenced, isOff},
+			heartbeat: hostHeartbeat(ofOtherBoot),
+			wantStart: firstCheckAt, wantWait: threeRenewals, wantOff: true,
+		},
+	}, func(r *rig, c fenceCase) {
 		r.leadUntilSilence(c.host, c.heartbeat)
 		dueAt := c.wantStart + c.wantWait
 		r.wait(dueAt - lastHeartbeatAt).tick()

@@ -148,8 +148,9 @@ func TestOnlyRemovedServerReportsItsRemoval(t *testing.T) {
 	expectEqual(t, "n3 reports its removal", v.nodes[n3].node.Status().Removed, true)
 }
 
-// The id of a node is the index of the entry that admits it, so an earlier state lacks the node too.
-func TestServerIsNotRemovedBeforeItHasAppliedItsAdmission(t *testing.T) {
+// A joining server is missing from its own state until it has applied its admission, just like a removed server.
+// The id of a node is the index of that entry, so an id above the applied index means that the server is still joining.
+func TestJoiningServerDoesNotReportRemoval(t *testing.T) {
 	const admittedAt = diskRevision + 1
 	r := newRig(t)
 	r.id = identityOf(contactFor(admittedAt, joining))

@@ -341,20 +341,34 @@ func TestTargetAwaitsFirstReportOfItsInstance(t *testing.T) {
 	r.wantStep(0)
 }
 
-func TestTargetWaitsAndReportsProgressOfItsInstance(t *testing.T) {
-	type progressCase struct {
+func TestTargetWaitsForItsIncomingGuest(t *testing.T) {
+	type waitCase struct {
 		progress Incoming
 		wait     int64
-		wantStep logv1.MigrationStep
 	}
-	runCases(t, map[string]progressCase{
-		"opening is not a step, and may take the boot timeout": {progress: Opening, wait: bootTimeout - 1},
-		"listening is a step without a time limit":             {progress: Listening, wait: hour, wantStep: stepListening},
-		"loaded is a step without a time limit":                {progress: Loaded, wait: hour, wantStep: stepLoaded},
-	}, func(t *testing.T, c progressCase) {
+	runCases(t, map[string]waitCase{
+		"opening may take the boot timeout": {progress: Opening, wait: bootTimeout - 1},
+		"listening has no time limit":       {progress: Listening, wait: hour},
+		"loaded has no time limit":          {progress: Loaded, wait: hour},
+	}, func(t *testing.T, c waitCase) {
 		r := receivingRig(t, c.progress)
 		r.wantNoActionsFor(c.wait)
 		r.wantStatus(starting, "Incoming", c.progress.String())
+	})
+}
+
+func TestTargetReportsProgressAsMigrationStep(t *testing.T) {
+	type stepCase struct {
+		progress Incoming
+		wantStep logv1.MigrationStep
+	}
+	runCases(t, map[string]stepCase{
+		"opening is not a step": {progress: Opening},
+		"listening is a step":   {progress: Listening, wantStep: stepListening},
+		"loaded is a step":      {progress: Loaded, wantStep: stepLoaded},
+	}, func(t *testing.T, c stepCase) {
+		r := receivingRig(t, c.progress)
+		r.wantNoActionsFor(bootTimeout - 1)
 		r.wantStep(c.wantStep)
 	})
 }

@@ -51,12 +51,13 @@ func TestUnlistedSnapshotOfKnownHistoryIsDeleted(t *testing.T) {
 	})
 }
 
-func TestSnapshotThatNoBackupHasIsKeptAsUnknown(t *testing.T) {
+// The restored cluster has no record of these requests, so it cannot tell whether a user has deleted the snapshots.
+func TestSnapshotOutsideKnownHistoryIsKept(t *testing.T) {
 	wantFateOfEach(t, snapshotFate{isKept: true, isUnknown: true}, map[string]string{
-		"just after the oldest backup":                     "1-51",
-		"just after a later backup":                        "5-501",
-		"in a generation without a backup":                 "3-10",
-		"in such a generation, and above the list's index": "2-800",
+		"just after the oldest backup":                                 "1-51",
+		"just after a later backup":                                    "5-501",
+		"in a generation without a backup":                             "3-10",
+		"in a generation without a backup, and above the list's index": "2-800",
 	})
 }
 

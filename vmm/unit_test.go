@@ -105,15 +105,19 @@ func TestStartAfterCrashReportsFailureInsteadOfGuest(t *testing.T) {
 }
 
 // The cluster releases the resources of the old spec in response, and a Start is lost if the daemon crashes.
-func TestOldSpecIsReportedUntilNewAttemptIsReported(t *testing.T) {
+func TestOldSpecIsReportedWhileStartIsPending(t *testing.T) {
+	const (
+		oldGeneration = 20
+		newGeneration = 21
+	)
 	r := adoptedRig(t)
 	runner := r.buildNewSpec()
 	r.endGuest(crash)
 	r.wantBackoff(1, Start)
 
 	got := r.Observation()
-	wantValue(t, "the spec generation", got.SpecGeneration, 20)
-	wantValue(t, "the built generation", got.BuiltGeneration, 21)
+	wantValue(t, "the spec generation", got.SpecGeneration, oldGeneration)
+	wantValue(t, "the built generation", got.BuiltGeneration, newGeneration)
 	wantValue(t, "the runner", got.Runner, runner)
 }
 
@@ -234,7 +238,7 @@ func TestLeaseOfIssuedStartIsReportedUntilInstanceIsDown(t *testing.T) {
 	})
 }
 
-func TestIssuedStartRulesOutNeverRunUntilReportConfirmsIt(t *testing.T) {
+func TestNeverRunAfterStartRequiresReportOfTheInstance(t *testing.T) {
 	runCases(t, launchVerbs, func(t *testing.T, verb Verb) {
 		r := launchingRig(t, verb)
 		r.Observe(r.now, Report{})

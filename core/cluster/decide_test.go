@@ -168,25 +168,42 @@ func TestViolationDiscardsDecision(t *testing.T) {
 	s.fence("cat", epochFenced)
 	disk := s.runVM("web", statefulSpec()).Volumes[0].Volume
 
-	for want, decide := range map[string]func(*tx){
-		"without an acknowledgement or a fence": func(tx *tx) {
-			tx.releasePlacement(tx.VM("web"), copyNode(tx.NodeByName("ant")), "")
+	for name, c := range map[string]struct {
+		decide    func(*tx)
+		wantCause string
+	}{
+		"a running VM loses its placement": {
+			decide:    func(tx *tx) { tx.releasePlacement(tx.VM("web"), copyNode(tx.NodeByName("ant")), "") },
+			wantCause: "without an acknowledgement or a fence",
 		},
-		"would get leases again": func(tx *tx) {
-			node := copyNode(tx.NodeByName("cat"))
-			node.Host.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
-			tx.putRecord(nodeKey(node.Id), node)
+		"a fenced epoch becomes active again": {
+			decide: func(tx *tx) {
+				node := copyNode(tx.NodeByName("cat"))
+				node.Host.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
+				tx.putRecord(nodeKey(node.Id), node)
+			},
+			wantCause: "would get leases again",
 		},
-		"although web uses it": func(tx *tx) { tx.startVolumeDeletion(tx.Volume(disk), &logv1.Deletion{}) },
-		"would be the writer": func(tx *tx) {
-			volume := clone(tx.Volume(disk))
-			volume.NodeId = s.id("bee")
-			tx.putRecord(volumeKey(disk), volume)
+		"a volume in use is deleted": {
+			decide:    func(tx *tx) { tx.startVolumeDeletion(tx.Volume(disk), &logv1.Deletion{}) },
+			wantCause: "although web uses it",
 		},
-		"does not support": func(tx *tx) { tx.storeRecord("unknown", &logv1.Bug{}) },
+		"a host without a copy becomes the writer": {
+			decide: func(tx *tx) {
+				volume := clone(tx.Volume(disk))
+				volume.NodeId = s.id("bee")
+				tx.putRecord(volumeKey(disk), volume)
+			},
+			wantCause: "would be the writer",
+		},
+		"a record of an unknown kind is stored": {
+			decide:    func(tx *tx) { tx.storeRecord("unknown", &logv1.Bug{}) },
+			wantCause: "does not support",
+		},
 	} {
-		if entry, bug := s.NewBatch(nil).try(&logv1.Command{}, decide); entry != nil || !strings.Contains(bug.GetCause(), want) {
-			t.Errorf("got the bug %v, want %q", bug, want)
+		entry, bug := s.NewBatch(nil).try(&logv1.Command{}, c.decide)
+		if entry != nil || !strings.Contains(bug.GetCause(), c.wantCause) {
+			t.Errorf("%s: got the bug %v, want a discarded decision whose cause contains %q", name, bug, c.wantCause)
 		}
 	}
 }

@@ -144,19 +144,19 @@ func TestExecutionOfForgottenRequestIsDiscarded(t *testing.T) {
 	s.apply(cmd)
 	s.lastTx().forgetAnswer(dedupeKey(cmd))
 
-	s.wantDiscardedFor("are safe", cmd, storesSuccess)
+	s.wantDiscardedFor("would be executed, although only", cmd, storesSuccess)
 }
 
 func TestExecutionOfRequestFromBeforeRestoreIsDiscarded(t *testing.T) {
 	s := newScene(t, "ant")
 	cmd := cordonAtRevision(s.Revision())
 
-	s.restored().wantDiscardedFor("are safe", cmd, storesSuccess)
+	s.restored().wantDiscardedFor("would be executed, although only", cmd, storesSuccess)
 }
 
 func TestExecutionOfRequestWithFutureRevisionIsDiscarded(t *testing.T) {
 	s := newScene(t, "ant")
-	s.wantDiscardedFor("are safe", cordonAtRevision(s.Revision()+1), storesSuccess)
+	s.wantDiscardedFor("would be executed, although only", cordonAtRevision(s.Revision()+1), storesSuccess)
 }
 
 func TestForgettingAnswerWithoutFloorIsDiscarded(t *testing.T) {
@@ -203,9 +203,12 @@ func placesAsBefore(old *scene) func(*tx) {
 	}
 }
 
-func TestPlacementOfOldVMBeforeConfirmationIsDiscarded(t *testing.T) {
+// Until an operator confirms that the old cluster is off, a restored VM may still run there.
+func TestPlacementOfRestoredVMIsDiscardedUntilOldClusterIsConfirmedOff(t *testing.T) {
 	old := webScene(t, statelessSpec())
-	old.rejoined().wantDiscardedFor("may run in the old cluster", &logv1.Command{}, placesAsBefore(old))
+	restored := old.rejoined()
+
+	restored.wantDiscardedFor("may run in the old cluster", &logv1.Command{}, placesAsBefore(old))
 }
 
 func TestPlacementWithUnlocatedVolumeIsDiscarded(t *testing.T) {

@@ -141,7 +141,15 @@ func rolledBackScene(t *testing.T) *scene {
 }
 
 func TestUpdateThatNeedsNoBuildKeepsRunnerAndPins(t *testing.T) {
-	s := secondGenerationScene(t)
+	s := nixScene(t)
+	s.accept(pinsCmd(lock1))
+	s.accept(createCmd("web", inlineSpec("{ a = 1; }", 500)))
+	vm := s.reportBuilt(s.VM("web"), "/nix/store/a")
+	s.accept(pinsCmd(lock2))
+
+	// The priority is not an input of the build.
+	s.accept(updateCmd("web", edited(vmspec.AsRequest(clone(vm.Spec)), fields{"Priority": 7})))
+
 	s.wantVM("web", fields{"SpecGeneration": 2, "Runner.StorePath": "/nix/store/a", "Pins.Lock.Digest": lock1})
 }
 

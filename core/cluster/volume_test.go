@@ -131,18 +131,30 @@ func TestWrittenVolumeIsRefusedToEveryoneElse(t *testing.T) {
 	}
 }
 
-func TestNextVMOfAVolumeWaitsForTheHostOfThatVolume(t *testing.T) {
+// cordonedVolumeScene returns a scene in which the unused volume data is on the cordoned host ant, and bee is free.
+func cordonedVolumeScene(t *testing.T) *scene {
 	s := mountedScene(t)
 	s.deleteAndAck("web")
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+	return s
+}
 
+func TestNextVMOfAVolumeWaitsForTheHostOfThatVolume(t *testing.T) {
+	s := cordonedVolumeScene(t)
 	s.addVM("next", specWithVolumes("data"))
 	s.wantHost("next", "")
-	wantWords(t, s.explanation("next").Summary, "which has its volume data")
-	s.wantReasons("next", 1, "is not ant, which has the VM's volume data")
 
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: false})
 	s.wantHost("next", "ant")
+}
+
+func TestExplainNamesTheVolumeThatTiesAVMToItsHost(t *testing.T) {
+	const verdictOnBee = 1 // the first verdict is on ant
+	s := cordonedVolumeScene(t)
+	s.addVM("next", specWithVolumes("data"))
+
+	wantWords(t, s.explanation("next").Summary, "which has its volume data")
+	s.wantReasons("next", verdictOnBee, "is not ant, which has the VM's volume data")
 }
 
 // A volume has one writer or several readers. A VM holds a volume while it may run with a spec that

@@ -144,12 +144,18 @@ func TestSinceFailsInsteadOfSkippingWhatWasDropped(t *testing.T) {
 	}
 }
 
-func TestNewWatchGetsTheKeptEventsAndNoRemovals(t *testing.T) {
+func TestNewWatchGetsTheKeptEvents(t *testing.T) {
 	s := forgetfulScene(t)
 	delta, ok := s.Since(0, true)
 	wantRule(t, "the watch begins", ok, true)
 	wantRule(t, "the watch gets events", len(delta.Events) > 0, true)
 	wantList(t, delta.Events, s.eventsAfter(0)...)
+}
+
+func TestNewWatchGetsNoRemovals(t *testing.T) {
+	s := forgetfulScene(t)
+	delta, ok := s.Since(0, true)
+	wantRule(t, "the watch begins", ok, true)
 	wantList(t, delta.Removed)
 }
 

@@ -43,12 +43,12 @@ func TestStateIsFlushedInBoundedBatchesOfWholeEntries(t *testing.T) {
 		want    []uint64 // the last entry of each batch
 	}
 	runCases(t, map[string]flush{
-		"at the limit": {[][]int{{half}, {half}}, []uint64{2}},
-		"beyond it":    {[][]int{{half}, {half + 1}}, []uint64{1, 2}},
-		"many entries": {[][]int{{half}, {half}, {half}, {half}}, []uint64{2, 4}},
-		"large first":  {[][]int{{half, half, half}, {9}}, []uint64{1, 2}},
-		"large change": {[][]int{{3 * half}, {9}}, []uint64{1, 2}},
-		"large last":   {[][]int{{half}, {half}, {half, 9, 9, half}}, []uint64{2, 3}},
+		"two entries at the limit share a batch":       {[][]int{{half}, {half}}, []uint64{2}},
+		"two entries above the limit get a batch each": {[][]int{{half}, {half + 1}}, []uint64{1, 2}},
+		"each batch is filled up to the limit":         {[][]int{{half}, {half}, {half}, {half}}, []uint64{2, 4}},
+		"a first entry above the limit is not split":   {[][]int{{half, half, half}, {9}}, []uint64{1, 2}},
+		"a change above the limit gets its own batch":  {[][]int{{3 * half}, {9}}, []uint64{1, 2}},
+		"a last entry above the limit is not split":    {[][]int{{half}, {half}, {half, 9, 9, half}}, []uint64{2, 3}},
 	}, func(r *rig, c flush) {
 		w := &writer{}
 		ends := []int{0}

@@ -501,7 +501,7 @@ func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
 			in.Raft = nil
 			in.Envelope.Body = &logv1.Envelope_Grant{Grant: &logv1.Grant{}}
 		},
-		"heartbeat of another": func(in *Receive) {
+		"heartbeat of another node": func(in *Receive) {
 			in.Raft = nil
 			in.Envelope.Body = &logv1.Envelope_Heartbeat{Heartbeat: hostHeartbeat()}
 		},

@@ -84,13 +84,13 @@ func TestOnlyUnappliedEndorsementsIntroduceLeader(t *testing.T) {
 		want   bool
 	}
 	runCases(t, map[string]introduction{
-		"after the state":        {(*rig).open, diskRevision + 1, "key12", true},
-		"within the state":       {(*rig).open, diskRevision, "key12", false},
-		"signer left the state":  {(*rig).open, diskRevision + 1, "key5", false},
-		"after the own joining":  {joins, selfID + 1, "key12", true},
-		"before the own joining": {joins, selfID, "key12", false},
-		"unknown signer":         {joins, selfID + 1, "key13", false},
-		"to a host":              {func(r *rig) *rig { return r.startHost() }, diskRevision + 1, "key12", false},
+		"after the state":                {(*rig).open, diskRevision + 1, "key12", true},
+		"within the state":               {(*rig).open, diskRevision, "key12", false},
+		"signer left the state":          {(*rig).open, diskRevision + 1, "key5", false},
+		"after this server's admission":  {joins, selfID + 1, "key12", true},
+		"before this server's admission": {joins, selfID, "key12", false},
+		"unknown signer":                 {joins, selfID + 1, "key13", false},
+		"to a host":                      {func(r *rig) *rig { return r.startHost() }, diskRevision + 1, "key12", false},
 	}, func(r *rig, c introduction) {
 		r.cfg.Servers = []*logv1.Node{contactFor(5, voting)}
 		c.start(r)

@@ -10,11 +10,11 @@ import (
 
 func TestForeignInstanceIsKilledAndRemoved(t *testing.T) {
 	runCases(t, changes{
-		"unassigned":       (*rig).unassignVM,
-		"other index":      (*rig).replaceVM,
-		"other generation": func(r *rig) { r.Want.Incarnation.Generation++ },
-		"other is deleted": func(r *rig) { r.replaceVM(); r.deleteVM() },
-		"record is lost":   func(r *rig) { r.report.Instance = shim.Instance{UID: r.UID} },
+		"unassigned":                  (*rig).unassignVM,
+		"other index":                 (*rig).replaceVM,
+		"other generation":            func(r *rig) { r.Want.Incarnation.Generation++ },
+		"other index of a deleted VM": func(r *rig) { r.replaceVM(); r.deleteVM() },
+		"record is lost":              func(r *rig) { r.report.Instance = shim.Instance{UID: r.UID} },
 	}, func(t *testing.T, change func(*rig)) {
 		r := runningRig(t)
 		change(r)

@@ -349,10 +349,10 @@ func probedRunRig(t *testing.T, run probedRun) *rig {
 
 func TestStableRunResetsFailuresOnlyAfterPassedProbe(t *testing.T) {
 	runCases(t, map[string]probedRun{
-		"a full run with a pass resets them":    {firstProbe: passed, length: stableRun, wantFailures: 0},
-		"a short run with a pass keeps both":    {firstProbe: passed, length: stableRun - second, wantFailures: 2},
-		"a full run without a pass keeps both":  {firstProbe: inconclusive, length: stableRun, wantFailures: 2},
-		"a short run without a pass keeps both": {firstProbe: inconclusive, length: stableRun - second, wantFailures: 2},
+		"a full run with a pass resets the failures":    {firstProbe: passed, length: stableRun, wantFailures: 0},
+		"a short run with a pass keeps the failures":    {firstProbe: passed, length: stableRun - second, wantFailures: 2},
+		"a full run without a pass keeps the failures":  {firstProbe: inconclusive, length: stableRun, wantFailures: 2},
+		"a short run without a pass keeps the failures": {firstProbe: inconclusive, length: stableRun - second, wantFailures: 2},
 	}, func(t *testing.T, run probedRun) {
 		probedRunRig(t, run).wantFailures(run.wantFailures)
 	})

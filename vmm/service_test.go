@@ -153,11 +153,11 @@ func TestGracePeriodEndsWithdrawal(t *testing.T) {
 // Seed 1102711: the result of the snapshot arrived before the report that the guest had resumed.
 func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
 	runCases(t, changes{
-		"during": func(*rig) {},
-		"after":  func(r *rig) { r.finishWith(Snapshot, Done{Image: &logv1.SnapshotImage{}}) },
+		"stop during the snapshot":     func(*rig) {},
+		"stop, then the snapshot ends": func(r *rig) { r.finishWith(Snapshot, Done{Image: &logv1.SnapshotImage{}}) },
 		// Seed 1241610: the snapshot resumes the guest, although a pause was requested meanwhile.
-		"during, with a pause": func(r *rig) { r.Want.Paused = true },
-		"after, with a pause": func(r *rig) {
+		"stop and pause during the snapshot": func(r *rig) { r.Want.Paused = true },
+		"stop and pause, then the snapshot ends": func(r *rig) {
 			r.Want.Paused = true
 			r.finishWith(Snapshot, Done{Image: &logv1.SnapshotImage{}})
 		},

@@ -48,9 +48,9 @@ func TestSwitchWaitsUntilTheClusterHasRecordedTheRunner(t *testing.T) {
 
 func TestGuestThatCannotSwitchRestarts(t *testing.T) {
 	runCases(t, map[string]func(*rig){
-		"it runs another spec than the cluster has compared": func(r *rig) { r.Want.SwitchFrom-- },
-		"it is in emergency mode":                            func(r *rig) { r.report.Boot = &logv1.BootReport{State: logv1.BootState_BOOT_STATE_FAILED} },
-		"a user has requested a restart":                     (*rig).restartVM,
+		"the guest runs another spec than the cluster has compared": func(r *rig) { r.Want.SwitchFrom-- },
+		"the guest is in emergency mode":                            func(r *rig) { r.report.Boot = &logv1.BootReport{State: logv1.BootState_BOOT_STATE_FAILED} },
+		"a user has requested a restart":                            (*rig).restartVM,
 	}, func(t *testing.T, prevent func(*rig)) {
 		r := switchRig(t)
 		prevent(r)

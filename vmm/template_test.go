@@ -40,17 +40,17 @@ func TestPlainStartOfContainerImagesUsesTemplate(t *testing.T) {
 
 func TestAnyOtherStartUsesNoTemplate(t *testing.T) {
 	runCases(t, map[string]func(*Action){
-		"the target of a migration":  func(a *Action) { a.Verb = Receive },
-		"the restore of a snapshot":  func(a *Action) { a.Restore = &logv1.RestoreFrom{} },
-		"a paused VM":                func(a *Action) { a.Assignment.Paused = true },
-		"the ingress":                func(a *Action) { a.Assignment.Project = bootspec.IngressProject },
-		"another hypervisor":         func(a *Action) { a.Assignment.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER },
-		"a spec that turns them off": func(a *Action) { a.Assignment.Spec.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF },
-		"a VM with its own kernel":   func(a *Action) { a.Assignment.Spec.GetBoot().Program = nil },
-		"a VM with kernel arguments": func(a *Action) { a.Assignment.Spec.GetBoot().Cmdline = "quiet" },
-		"a VM with a share":          func(a *Action) { a.Assignment.Spec.Shares = []*blixardv1.Share{{}} },
-		"a VM with a device":         func(a *Action) { a.Assignment.Spec.Devices = []*blixardv1.DeviceRequest{{}} },
-		"a q35 machine":              func(a *Action) { a.Assignment.Spec.Machine = blixardv1.Machine_MACHINE_Q35 },
+		"the target of a migration":       func(a *Action) { a.Verb = Receive },
+		"the restore of a snapshot":       func(a *Action) { a.Restore = &logv1.RestoreFrom{} },
+		"a paused VM":                     func(a *Action) { a.Assignment.Paused = true },
+		"the ingress":                     func(a *Action) { a.Assignment.Project = bootspec.IngressProject },
+		"another hypervisor":              func(a *Action) { a.Assignment.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER },
+		"a spec that turns templates off": func(a *Action) { a.Assignment.Spec.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF },
+		"a VM with its own kernel":        func(a *Action) { a.Assignment.Spec.GetBoot().Program = nil },
+		"a VM with kernel arguments":      func(a *Action) { a.Assignment.Spec.GetBoot().Cmdline = "quiet" },
+		"a VM with a share":               func(a *Action) { a.Assignment.Spec.Shares = []*blixardv1.Share{{}} },
+		"a VM with a device":              func(a *Action) { a.Assignment.Spec.Devices = []*blixardv1.DeviceRequest{{}} },
+		"a q35 machine":                   func(a *Action) { a.Assignment.Spec.Machine = blixardv1.Machine_MACHINE_Q35 },
 	}, func(t *testing.T, change func(*Action)) {
 		action := plainStart()
 		change(&action)

@@ -275,10 +275,10 @@ type backoffCase struct {
 
 var backoffCases = map[string]backoffCase{
 	"1 s after the first failure":        {1, time.Second},
-	"2 s after the second":               {2, 2 * time.Second},
-	"4 s after the third":                {3, 4 * time.Second},
-	"256 s after the ninth":              {9, 256 * time.Second},
-	"the limit after the tenth":          {10, 5 * time.Minute},
+	"2 s after the second failure":       {2, 2 * time.Second},
+	"4 s after the third failure":        {3, 4 * time.Second},
+	"256 s after the ninth failure":      {9, 256 * time.Second},
+	"the limit after the tenth failure":  {10, 5 * time.Minute},
 	"the limit where a shift overflows":  {64, 5 * time.Minute},
 	"the limit where an int32 overflows": {1 << 31, 5 * time.Minute},
 }

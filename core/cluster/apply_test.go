@@ -445,13 +445,13 @@ func TestDeleteAfterEnd(t *testing.T) {
 		change  func(*logv1.Observation)
 		deleted bool
 	}{
-		{"it runs", never, false, func(o *logv1.Observation) { o.Phase = logv1.Phase_PHASE_RUNNING }, false},
-		{"it has exited", never, false, func(*logv1.Observation) {}, true},
-		{"it has failed", never, false, func(o *logv1.Observation) { o.Phase = logv1.Phase_PHASE_FAILED }, true},
-		{"it will be started again", onFailure, false, func(o *logv1.Observation) { o.Phase = logv1.Phase_PHASE_FAILED }, false},
-		{"its user has stopped it", 0, true, func(*logv1.Observation) {}, true},
-		{"it was never started", never, false, func(o *logv1.Observation) { o.Attempt = 0 }, false},
-		{"its host knows of an older assignment", never, false, func(o *logv1.Observation) { o.AssignmentRevision-- }, false},
+		{"a running VM is kept", never, false, func(o *logv1.Observation) { o.Phase = logv1.Phase_PHASE_RUNNING }, false},
+		{"a VM that has exited is deleted", never, false, func(*logv1.Observation) {}, true},
+		{"a failed VM is deleted", never, false, func(o *logv1.Observation) { o.Phase = logv1.Phase_PHASE_FAILED }, true},
+		{"a failed VM that will restart is kept", onFailure, false, func(o *logv1.Observation) { o.Phase = logv1.Phase_PHASE_FAILED }, false},
+		{"a VM that a user has stopped is deleted", 0, true, func(*logv1.Observation) {}, true},
+		{"a VM that never started is kept", never, false, func(o *logv1.Observation) { o.Attempt = 0 }, false},
+		{"a report for an older assignment deletes nothing", never, false, func(o *logv1.Observation) { o.AssignmentRevision-- }, false},
 	} {
 		s := smallHostsScene(t, "n1")
 		op := createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED)

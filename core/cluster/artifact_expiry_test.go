@@ -32,12 +32,12 @@ func TestOnlyImagesThatNoUserHasNamedExpire(t *testing.T) {
 		configs []*logv1.ContainerConfig
 		isKept  bool
 	}{
-		"a deploy has pulled it":          {[]*logv1.ContainerConfig{namedByDeploy("app:1")}, false},
-		"a deploy has given it two names": {[]*logv1.ContainerConfig{namedByDeploy("app:1"), namedByDeploy("app:current")}, false},
-		"a user has pulled it":            {[]*logv1.ContainerConfig{namedByUser("app:1")}, true},
-		"a user has pulled it before":     {[]*logv1.ContainerConfig{namedByUser("app:1"), namedByDeploy("app:1")}, true},
-		"a user has pulled it afterwards": {[]*logv1.ContainerConfig{namedByDeploy("app:1"), namedByUser("app:1")}, true},
-		"a user has tagged it":            {[]*logv1.ContainerConfig{namedByDeploy("app:1"), namedByUser("app:good")}, true},
+		"an image that a deploy pulled expires":               {[]*logv1.ContainerConfig{namedByDeploy("app:1")}, false},
+		"an image with two names from deploys expires":        {[]*logv1.ContainerConfig{namedByDeploy("app:1"), namedByDeploy("app:current")}, false},
+		"an image that a user pulled is kept":                 {[]*logv1.ContainerConfig{namedByUser("app:1")}, true},
+		"an image that a user pulled before a deploy is kept": {[]*logv1.ContainerConfig{namedByUser("app:1"), namedByDeploy("app:1")}, true},
+		"an image that a user pulled after a deploy is kept":  {[]*logv1.ContainerConfig{namedByDeploy("app:1"), namedByUser("app:1")}, true},
+		"an image that a user tagged is kept":                 {[]*logv1.ContainerConfig{namedByDeploy("app:1"), namedByUser("app:good")}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := containerScene(t)

@@ -22,10 +22,10 @@ func TestVolumeOfDeletedVMIsPurgedOnlyByARequestThatMeansIt(t *testing.T) {
 		requests []*logv1.DeleteVMOp
 		want     logv1.DeletionCause
 	}{
-		"a purge with the volumes":          {[]*logv1.DeleteVMOp{{Volumes: true, Purge: true}}, purged},
-		"a later purge with the volumes":    {[]*logv1.DeleteVMOp{{Volumes: true}, {Volumes: true, Purge: true}}, purged},
-		"a later purge without the volumes": {[]*logv1.DeleteVMOp{{Volumes: true}, {Purge: true}}, requested},
-		"an earlier purge without them":     {[]*logv1.DeleteVMOp{{Purge: true}, {Volumes: true}}, requested},
+		"a purge with the volumes":             {[]*logv1.DeleteVMOp{{Volumes: true, Purge: true}}, purged},
+		"a later purge with the volumes":       {[]*logv1.DeleteVMOp{{Volumes: true}, {Volumes: true, Purge: true}}, purged},
+		"a later purge without the volumes":    {[]*logv1.DeleteVMOp{{Volumes: true}, {Purge: true}}, requested},
+		"an earlier purge without the volumes": {[]*logv1.DeleteVMOp{{Purge: true}, {Volumes: true}}, requested},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := copiesScene(t)

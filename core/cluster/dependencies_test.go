@@ -35,13 +35,13 @@ func TestVMWaitsForTheConditionOfItsDependency(t *testing.T) {
 		observed  fields
 		awaited   string
 	}{
-		"started, before it listens": {untilStarted, asStartingReplica, "db"},
-		"started, and unhealthy":     {untilStarted, asUnhealthy, ""},
-		"healthy, and unhealthy":     {untilHealthy, asUnhealthy, "db"},
-		"healthy":                    {untilHealthy, asServing, ""},
-		"healthy, in a crash loop":   {untilHealthy, fields{"Phase": logv1.Phase_PHASE_FAILED, "Failures": 9}, ""},
-		"completed, while it runs":   {untilCompleted, asServing, "db"},
-		"completed":                  {untilCompleted, fields{"Phase": vmStopped, "Finished": true}, ""},
+		"started, before the dependency listens": {untilStarted, asStartingReplica, "db"},
+		"started, and unhealthy":                 {untilStarted, asUnhealthy, ""},
+		"healthy, and unhealthy":                 {untilHealthy, asUnhealthy, "db"},
+		"healthy":                                {untilHealthy, asServing, ""},
+		"healthy, in a crash loop":               {untilHealthy, fields{"Phase": logv1.Phase_PHASE_FAILED, "Failures": 9}, ""},
+		"completed, while the dependency runs":   {untilCompleted, asServing, "db"},
+		"completed":                              {untilCompleted, fields{"Phase": vmStopped, "Finished": true}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t, "ant")

@@ -37,10 +37,10 @@ func TestShownReasonOnSuspectHost(t *testing.T) {
 		{"a host that freezes", func(*scene) {}, vocab.Suspended, "if the machine is still on, the VM is suspended from the end of its lease of 4s"},
 		{"a host that can't freeze", func(s *scene) { s.changeFacts("ant", fields{"Freezes": false}) }, vocab.HostSilent, "was running"},
 		{"a host that restarts", func(s *scene) { s.changeFacts("ant", fields{"Restarting": true}) }, vocab.HostSilent, "its lease of 30s"},
-		{"a VM that asks to be killed from its next start", func(s *scene) {
+		{"a VM whose kill policy takes effect at the next start", func(s *scene) {
 			s.setOnLeaseEnd("web", blixardv1.OnLeaseEnd_ON_LEASE_END_KILL)
 		}, vocab.Suspended, "its lease of 15s"},
-		{"a VM that was started so", func(s *scene) {
+		{"a VM that was started with the kill policy", func(s *scene) {
 			s.setOnLeaseEnd("web", blixardv1.OnLeaseEnd_ON_LEASE_END_KILL)
 			s.observe("web")
 		}, vocab.HostSilent, "was running"},

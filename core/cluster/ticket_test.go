@@ -178,13 +178,13 @@ func TestTicketExpiresByTheTimeOfItsLeader(t *testing.T) {
 		now       reading
 		wantValid bool
 	}{
-		{"it is valid at its deadline", reading{Term: 3, Logged: 100e9}, true},
-		{"it expires after its deadline", reading{Term: 3, Logged: 100e9 + 1}, false},
-		{"it is valid while the reading and its age reach the deadline", reading{Term: 3, Logged: 30e9, Age: 70e9}, true},
-		{"it expires when the reading and its age pass the deadline", reading{Term: 3, Logged: 30e9, Age: 70e9 + 1}, false},
-		{"it expires with a reading from a later leader", reading{Term: 4}, false},
-		{"it is invalid without any reading", reading{}, false},
-		{"it is valid with a fresh reading from an earlier leader", reading{Term: 1}, true},
+		{"a ticket is valid at its deadline", reading{Term: 3, Logged: 100e9}, true},
+		{"a ticket expires after its deadline", reading{Term: 3, Logged: 100e9 + 1}, false},
+		{"a ticket is valid while the reading and its age reach the deadline", reading{Term: 3, Logged: 30e9, Age: 70e9}, true},
+		{"a ticket expires when the reading and its age pass the deadline", reading{Term: 3, Logged: 30e9, Age: 70e9 + 1}, false},
+		{"a ticket expires with a reading from a later leader", reading{Term: 4}, false},
+		{"a ticket is invalid without any reading", reading{}, false},
+		{"a ticket is valid with a fresh reading from an earlier leader", reading{Term: 1}, true},
 		{"a reading from an earlier leader serves for a minute whatever its time", reading{Term: 2, Logged: 500e9, Age: 60e9}, true},
 		{"a reading from an earlier leader is useless after a minute", reading{Term: 2, Age: 60e9 + 1}, false},
 	} {

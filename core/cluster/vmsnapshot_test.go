@@ -291,8 +291,8 @@ func TestCloneWaitsForTheLostHostOfItsSnapshot(t *testing.T) {
 // The loss of a snapshot is handled for every VM that starts from it.
 func TestLostSnapshotCancelsRestoreButNotClone(t *testing.T) {
 	for name, lose := range map[string]func(*scene, *logv1.VMSnapshot){
-		"its files are gone": func(s *scene, p *logv1.VMSnapshot) { s.reportKept(s.Revision(), p.Uid) },
-		"its host is removed": func(s *scene, p *logv1.VMSnapshot) {
+		"the snapshot's files are missing": func(s *scene, p *logv1.VMSnapshot) { s.reportKept(s.Revision(), p.Uid) },
+		"the snapshot's host is removed": func(s *scene, p *logv1.VMSnapshot) {
 			s.txAt(s.Revision()).loseSnapshots(s.Node(1))
 		},
 	} {

@@ -121,9 +121,9 @@ func TestWrittenVolumeIsRefusedToEveryoneElse(t *testing.T) {
 		name string
 		op   proto.Message
 	}{
-		{"it can't be deleted", &logv1.DeleteVolumeOp{Name: "data"}},
-		{"no other VM can write it", createCmd("other", specWithVolumes("data"))},
-		{"no other VM can read it", createCmd("other", specWithVolumes("data:ro"))},
+		{"the volume can't be deleted", &logv1.DeleteVolumeOp{Name: "data"}},
+		{"no other VM can write the volume", createCmd("other", specWithVolumes("data"))},
+		{"no other VM can read the volume", createCmd("other", specWithVolumes("data:ro"))},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			mountedScene(t).refuseWith(c.op, "the VM web uses the volume data")

@@ -38,7 +38,7 @@ func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
 func TestLockedOwnDiskIsNeitherOpenedNorRemoved(t *testing.T) {
 	t.Parallel()
 	for writer, lock := range map[string]func(b *diskBench){
-		"an instance that the host does not know": func(b *diskBench) {
+		"an instance of which the host has no record": func(b *diskBench) {
 			fd, err := vmdir.Lock(filepath.Dir(b.diskFile("data")))
 			if err != nil {
 				b.t.Fatal(err)

@@ -148,9 +148,9 @@ func TestMissingDiskFailsStart(t *testing.T) {
 		lost   string // relative to the file
 		forget func(*diskBench)
 	}{
-		"the file":                      {".", func(*diskBench) {}},
-		"a directory that a daemon saw": {"..", (*diskBench).reopenHost},
-		"a directory that the cluster saw": {"..", func(b *diskBench) {
+		"the file":                               {".", func(*diskBench) {}},
+		"a directory that a daemon has recorded": {"..", (*diskBench).reopenHost},
+		"a directory that the cluster has recorded": {"..", func(b *diskBench) {
 			b.must(vmm.Remove, b.i, nil)
 			b.reopenHost()
 			b.a = withOwnVolumes(b.a)

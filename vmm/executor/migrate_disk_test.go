@@ -124,17 +124,17 @@ func TestMigrationKeepsDiskWrites(t *testing.T) {
 		spoil    func(shim.Instance) func()
 		always   bool
 	}{
-		{"the way is cut midway", "copying", func(shim.Instance) func() { return r.cutConns }, true},
-		{"the way is cut when the memory goes", "send", func(shim.Instance) func() { return r.cutConns }, false},
+		{"the connection is cut during the disk copy", "copying", func(shim.Instance) func() { return r.cutConns }, true},
+		{"the connection is cut when the memory transfer starts", "send", func(shim.Instance) func() { return r.cutConns }, false},
 		{"the connection is cut at the switchover", "switchover", func(shim.Instance) func() { return r.cutConns }, true},
-		{"the way is cut when the disks have gone", "mirrored", func(shim.Instance) func() { return r.cutConns }, false},
-		{"the target dies while it is copied to", "copying", killed, false},
-		{"the target dies at the switchover", "switchover", killed, false},
-		{"the daemon ends when a mirror begins", "mirror", nil, false},
-		{"the daemon ends midway", "copying", nil, true},
-		{"the daemon ends when the memory goes", "send", nil, false},
-		{"the daemon ends at the switchover", "switchover", nil, false},
-		{"the daemon ends when the disks have gone", "mirrored", nil, true},
+		{"the connection is cut after the disk copy", "mirrored", func(shim.Instance) func() { return r.cutConns }, false},
+		{"the target's hypervisor is killed during the disk copy", "copying", killed, false},
+		{"the target's hypervisor is killed at the switchover", "switchover", killed, false},
+		{"the daemon restarts when the disk copy starts", "mirror", nil, false},
+		{"the daemon restarts during the disk copy", "copying", nil, true},
+		{"the daemon restarts when the memory transfer starts", "send", nil, false},
+		{"the daemon restarts at the switchover", "switchover", nil, false},
+		{"the daemon restarts after the disk copy", "mirrored", nil, true},
 	} {
 		// scripts/test-slow runs all cases.
 		if !c.always && !testtier.IsSlow() {
@@ -217,9 +217,9 @@ func (r *migrationFixture) checkAdmission() {
 	target := r.startTarget()
 	shape := r.shapeOfTarget()
 	for name, p := range map[string]MigrationStream{
-		"another node, memory": {Node: sourceNode + 1},
-		"another node, a disk": {Node: sourceNode + 1, Disk: "d0"},
-		"a disk it has not":    {Node: sourceNode, Disk: "d1"},
+		"memory from another node": {Node: sourceNode + 1},
+		"a disk from another node": {Node: sourceNode + 1, Disk: "d0"},
+		"a disk that the VM lacks": {Node: sourceNode, Disk: "d1"},
 	} {
 		p.UID = migratingUID
 		p.Migration = r.index

@@ -346,21 +346,23 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	start := r.from.readConsole(migratingUID)
 	for name, spoil := range map[string]func(shim.Instance){
-		"the way is cut at once": func(shim.Instance) { r.cutAfter = 1 },
-		"the way is cut midway":  func(shim.Instance) { r.cutAfter = 20 << 20 },
+		"the connection is cut at the first write":         func(shim.Instance) { r.cutAfter = 1 },
+		"the connection is cut during the memory transfer": func(shim.Instance) { r.cutAfter = 20 << 20 },
 		"the connection is cut at the switchover": func(shim.Instance) {
 			r.atStep("switchover", r.cutConns)
 		},
-		"the way is cut when all is marked": func(shim.Instance) { r.atStep("offered", r.cutConns) },
-		"the target dies while it waits": func(i shim.Instance) {
+		"the connection is cut after the offer is recorded": func(shim.Instance) { r.atStep("offered", r.cutConns) },
+		"the target's hypervisor is killed before the transfer": func(i shim.Instance) {
 			r.atStep("open", func() { killProcess(t, r.to.queryShim(i).VM.PID) })
 		},
-		"the target dies at the switchover": func(i shim.Instance) { r.atStep("switchover", func() { killProcess(t, r.to.queryShim(i).VM.PID) }) },
-		"the target dies when handed to":    func(i shim.Instance) { r.atStep("offered", func() { killProcess(t, r.to.queryShim(i).Shim.PID) }) },
-		"nobody carries it":                 func(shim.Instance) { r.from.h.cfg.OpenMigration = nil },
-		"it is not admitted":                func(i shim.Instance) { r.index++ },
-		"the other way does not answer": func(shim.Instance) {
-			r.from.h.cfg.OpenMigration = func(context.Context, MigrationStream) (migrate.Stream, error) { return nil, errors.New("nobody there") }
+		"the target's hypervisor is killed at the switchover":     func(i shim.Instance) { r.atStep("switchover", func() { killProcess(t, r.to.queryShim(i).VM.PID) }) },
+		"the target's shim is killed after the offer is recorded": func(i shim.Instance) { r.atStep("offered", func() { killProcess(t, r.to.queryShim(i).Shim.PID) }) },
+		"the source has no transport for migrations":              func(shim.Instance) { r.from.h.cfg.OpenMigration = nil },
+		"the target rejects an unknown migration id":              func(i shim.Instance) { r.index++ },
+		"the connection to the target cannot be opened": func(shim.Instance) {
+			r.from.h.cfg.OpenMigration = func(context.Context, MigrationStream) (migrate.Stream, error) {
+				return nil, errors.New("connection refused")
+			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -40,13 +40,13 @@ func TestMigrationKeepsVolumeWrites(t *testing.T) {
 		spoil    func(shim.Instance) func()
 		always   bool
 	}{
-		{"the way is cut midway", "copying", cut, false},
-		{"the way is cut when the disks have gone", "mirrored", cut, false},
-		{"the target dies while it is copied to", "copying", killed, false},
-		{"the target dies at the switchover", "switchover", killed, false},
-		{"the daemon ends midway", "copying", nil, false},
-		{"the daemon ends at the switchover", "switchover", nil, false},
-		{"the daemon ends when the disks have gone", "mirrored", nil, true},
+		{"the connection is cut during the disk copy", "copying", cut, false},
+		{"the connection is cut after the disk copy", "mirrored", cut, false},
+		{"the target's hypervisor is killed during the disk copy", "copying", killed, false},
+		{"the target's hypervisor is killed at the switchover", "switchover", killed, false},
+		{"the daemon restarts during the disk copy", "copying", nil, false},
+		{"the daemon restarts at the switchover", "switchover", nil, false},
+		{"the daemon restarts after the disk copy", "mirrored", nil, true},
 	} {
 		// scripts/test-slow runs all cases.
 		if !c.always && !testtier.IsSlow() {

@@ -30,11 +30,11 @@ func TestReconcileLeaseFollowsShim(t *testing.T) {
 		page string
 		want leaseBinding
 	}{
-		"nothing was to change": {nil, was.Page, was},
-		"it did not change":     {&next, was.Page, was},
-		"it did":                {&next, next.Page, next},
-		"nobody noted it":       {nil, next.Page, leaseBinding{long, 3600000, 3, next.Page}},
-		"unbound":               {&next, "", leaseBinding{Lease: none}},
+		"without a pending change the lease stays":       {nil, was.Page, was},
+		"a change that the shim lacks stays pending":     {&next, was.Page, was},
+		"a change that the shim has applied is recorded": {&next, next.Page, next},
+		"an unrecorded change is adopted from the shim":  {nil, next.Page, leaseBinding{long, 3600000, 3, next.Page}},
+		"a shim without a page has no lease":             {&next, "", leaseBinding{Lease: none}},
 	} {
 		r := record{Lease: was, Next: c.next}
 		r.reconcileLease(shim.State{Page: c.page, Host: shim.Host{Epoch: 3}})

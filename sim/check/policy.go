@@ -66,7 +66,9 @@ func (ck *policyChecker) checkFinished(w *env, latest *newest.State, vm *logv1.V
 	finished := ck.finished[vm.Uid]
 	switch {
 	case finished == nil:
-		if ck.showsFinalExit(vm) {
+		// An update writes the VM with its new policy before it raises the revision that makes the status outdated.
+		isUnfinishedUpdate := vm.SpecRevision == latest.Index && vm != latest.VMs[vm.Name]
+		if ck.showsFinalExit(vm) && !isUnfinishedUpdate {
 			ck.finished[vm.Uid] = vm
 		}
 	case finished.RunGeneration != vm.RunGeneration, finished.Spec.RestartPolicy != vm.Spec.RestartPolicy:

@@ -13,7 +13,7 @@ import (
 type Listing struct {
 	// Backups has the backups of all clusters and generations, oldest first.
 	Backups []*logv1.BackupSummary
-	// Unreadable is the error of a damaged snapshot, or nil. Backups may then lack the newest one.
+	// Unreadable is the error of a damaged snapshot or of a backup in a newer format, or nil. Backups may then lack the newest one.
 	Unreadable error
 
 	// data has the time of each snapshot with pieces, an image or a system, by its id.

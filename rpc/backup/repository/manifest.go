@@ -99,8 +99,12 @@ func tagsOf(summary *logv1.BackupSummary) ([]string, error) {
 	return tags, nil
 }
 
-// summaryOf decodes the tags of a backup.
+// summaryOf decodes the tags of a backup. The error is restic.ErrNewer if its summary may refer to data in a way that this version lacks.
 func summaryOf(snapshot restic.Snapshot) (*logv1.BackupSummary, error) {
+	if format := formatOf(snapshot); format > cluster.BackupFormat {
+		return nil, &restic.Error{Cause: restic.ErrNewer, Detail: fmt.Sprintf("the backup %.8s has format %d", snapshot.ID, format)}
+	}
+
 	summary := &logv1.BackupSummary{}
 	encoded, err := base64.StdEncoding.DecodeString(tagValue(snapshot, summaryPrefix))
 	if err != nil || proto.Unmarshal(encoded, summary) != nil || !summary.Time.IsValid() {
@@ -115,13 +119,18 @@ func summaryOf(snapshot restic.Snapshot) (*logv1.BackupSummary, error) {
 func checkFormats(snapshots []restic.Snapshot) error {
 	for _, snapshot := range snapshots {
 		hasSummary := slices.Contains(snapshot.Tags, backupTag) && tagValue(snapshot, summaryPrefix) != ""
-		format, _ := strconv.Atoi(tagValue(snapshot, formatPrefix)) // the first formats had no tag
-		if hasSummary && format < cluster.BackupFormat {
+		if hasSummary && formatOf(snapshot) < cluster.BackupFormat {
 			detail := fmt.Sprintf("this version requires format %d, which the backup %.8s does not have", cluster.BackupFormat, snapshot.ID)
 			return &restic.Error{Cause: restic.ErrOlder, Detail: detail}
 		}
 	}
 	return nil
+}
+
+// formatOf returns the format of a backup, or 0 for the first formats, which had no tag.
+func formatOf(snapshot restic.Snapshot) int {
+	format, _ := strconv.Atoi(tagValue(snapshot, formatPrefix))
+	return format
 }
 
 // tagValue joins what follows a prefix in the tags of a snapshot.

@@ -20,6 +20,7 @@ var (
 	ErrFull          = errors.New("the target is full")
 	ErrDamaged       = errors.New("the repository is damaged")
 	ErrOlder         = errors.New("the repository has backups of an older version of Blixard")
+	ErrNewer         = errors.New("the repository has backups of a newer version of Blixard")
 	ErrLocked        = errors.New("the repository is locked")
 	ErrAppendOnly    = errors.New("the repository refuses deletions")
 	ErrFailed        = errors.New("restic has failed") // any other cause
@@ -35,6 +36,7 @@ var advice = map[error]string{
 	ErrFull:          "free some space on the target, or raise its quota",
 	ErrDamaged:       "run 'restic check --read-data' with the values from the recovery sheet; other backups may be intact",
 	ErrOlder:         text.OldBackupAdvice,
+	ErrNewer:         "install that version, or remove its backups with 'restic forget'",
 	ErrLocked:        "wait for the other process; restic gives up the lock of a lost machine after 30 minutes",
 	ErrAppendOnly:    "allow deletions on the target if Blixard is to remove old backups",
 	ErrFailed:        "try 'restic snapshots' on a server, with the values from the recovery sheet",

@@ -65,6 +65,9 @@ func (s imageService) pullImage(
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
+	if blixardv1.PullPolicy_name[int32(req.Policy)] == "" || blixardv1.PullPurpose_name[int32(req.Purpose)] == "" {
+		return nil, apierr.Invalid("", "this server does not support the policy or the purpose of the pull", "upgrade the server")
+	}
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err

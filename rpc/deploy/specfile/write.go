@@ -36,10 +36,14 @@ func (vm *VM) Marshal() ([]byte, error) {
 }
 
 // Flatten returns the values of a spec as a file writes them, by paths such as boot.disks[0].size.
+// One more entry stands for all that only a newer version can show, so that a comparison reports the loss of such a field.
 func Flatten(spec *blixardv1.VMSpec) map[string]string {
 	var w writer
 	values := map[string]string{}
 	flatten(values, "", w.writeMapping(spec.ProtoReflect()))
+	if w.incomplete {
+		values["(fields of a newer version of Blixard)"] = "set"
+	}
 	return values
 }
 

@@ -83,6 +83,17 @@ func TestMarshalRejectsSpecsOfNewerVersions(t *testing.T) {
 	}
 }
 
+func TestFlattenShowsFieldOfNewerVersion(t *testing.T) {
+	spec := readOne(t, "{name: a, image: nginx}").Spec
+	without := Flatten(spec)
+
+	const field2000 = "\x80\x7d\x01"
+	spec.ProtoReflect().SetUnknown([]byte(field2000))
+	if with := Flatten(spec); len(with) != len(without)+1 {
+		t.Errorf("got %v, want one more entry than in %v", with, without)
+	}
+}
+
 func TestFlatten(t *testing.T) {
 	got := Flatten(readOne(t, "{name: a, memory: 2g, image: nginx, health: {agent: {}, interval: 60s}, require: {a: ''}, volumes: [data]}").Spec)
 	want := map[string]string{"memory": "2GiB", "image.reference": "nginx", "health.agent": "{}", "health.interval": "1m", "require.a": `""`, "volumes[0].volume": "data"}

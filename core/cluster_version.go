@@ -11,14 +11,14 @@ import (
 // supports, and the leader records changes in the state. Apply raises the cluster version when a request first needs
 // it, if all members support it. Until then, newer binaries write only what older ones can read. They may decide differently at any time.
 
-// ErrBehind means that the server's binary does not support the cluster version. The server stops
-// installing entries, because it could misread their records, or drop parts of them as the leader.
+// ErrBehind means that the node's binary does not support the cluster version. The node stops, because a server could
+// misread records or drop parts of them as the leader, and a host would ignore the new fields of its VMs.
 var ErrBehind = cluster.ErrBehind
 
-// checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the cluster version of a state.
-func (s *server) checkClusterVersion(state *cluster.State) error {
-	if version := state.Settings().GetClusterVersion(); version > s.cfg.MaxClusterVersion {
-		why := fmt.Sprintf("the cluster version is %d, and this version of Blixard supports only %d", version, s.cfg.MaxClusterVersion)
+// checkClusterVersion returns an error that wraps ErrBehind if this binary does not support the cluster version in some settings, which may be nil.
+func (n *Node) checkClusterVersion(settings *logv1.Settings) error {
+	if version := settings.GetClusterVersion(); version > n.cfg.MaxClusterVersion {
+		why := fmt.Sprintf("the cluster version is %d, and this version of Blixard supports only %d", version, n.cfg.MaxClusterVersion)
 		return &cluster.BehindError{Why: why}
 	}
 	return nil

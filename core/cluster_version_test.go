@@ -8,12 +8,12 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func TestLeaderRecordsTheClusterVersionsOfNodes(t *testing.T) {
 	r := newRig(t)
-	r.self.MaxClusterVersion--
 	r.lead().discardCommands().now = 5 // a machine that has just booted
 	announce := func(from uint64, version uint32) any {
 		return r.step(r.envelopeFrom(from, &logv1.Envelope{MaxClusterVersion: version, Body: &logv1.Envelope_Heartbeat{Heartbeat: &logv1.Heartbeat{}}})).proposals()
@@ -22,7 +22,20 @@ func TestLeaderRecordsTheClusterVersionsOfNodes(t *testing.T) {
 	r.expect(announce(peerID, 8), &logv1.MaxClusterVersionOp{NodeId: peerID, MaxClusterVersion: 8})
 	r.expect(announce(hostID, 1), &logv1.MaxClusterVersionOp{NodeId: hostID, MaxClusterVersion: 1})
 	r.expectAfter(hostProposalRetry, func() any { return announce(peerID, 8) }, &logv1.MaxClusterVersionOp{NodeId: peerID, MaxClusterVersion: 8})
-	r.expect(r.tickProposals(), &logv1.MaxClusterVersionOp{NodeId: selfID, MaxClusterVersion: rigVersion})
+}
+
+func TestLeaderThatHasGoneBackRecordsThatBeforeAnyRequest(t *testing.T) {
+	r := newRig(t)
+	r.cfg.MaxClusterVersion = rigVersion - 1
+	raise := &logv1.Command{
+		RequestId: requestID(1),
+		Op:        &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{ClusterVersion: rigVersion}}},
+	}
+
+	r.open().step(Request{Command: raise})
+	r.node.server.leadership.observe(r.now, false)
+	r.campaign().commit().commit()
+	r.expect(r.node.View().Answer(raise).GetError().GetReason(), text.ClusterVersionUnsupported.Name)
 }
 
 func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
@@ -53,4 +66,14 @@ func TestServerStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
 		r.expect(errors.Is(err, ErrBehind), true)
 		r.expectText(err, fmt.Sprintf("cluster version is %d, and this version of Blixard supports only %d", rigVersion, rigVersion-1))
 	})
+}
+
+func TestHostStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
+	r := newRig(t).startHost()
+	grant := &logv1.Grant{
+		NodeId: r.id.ID, BootId: "boot", Nonce: r.sentHeartbeat().Nonce, Granted: true, Epoch: rigEpoch,
+		Settings: &logv1.Settings{ClusterVersion: rigVersion + 1},
+	}
+	err := r.tryStep(r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}}))
+	r.expect(errors.Is(err, ErrBehind), true)
 }

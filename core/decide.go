@@ -250,6 +250,9 @@ func (l *leader) decideQueued() {
 		}
 	}
 
+	// A server that has just gone back to an older release must record that before a request raises the cluster version.
+	l.recordMaxClusterVersion(l.id.ID, l.cfg.MaxClusterVersion)
+
 	if len(q.bugs) > 0 {
 		p.add(p.batch.RecordBugs(l.withTimes(&logv1.Command{}), q.bugs...))
 		q.bugs = nil

@@ -180,7 +180,6 @@ func (l *leader) tick() {
 
 	l.recordAbsences(l.state.Voting())
 	l.queue.isConfigDue = true
-	l.recordMaxClusterVersion(l.id.ID, l.cfg.MaxClusterVersion)
 	l.releaseStoppingVoters()
 
 	if l.now.Boot-l.replannedAt >= second {

@@ -168,7 +168,9 @@ func (n *Node) Step(now Time, in Input) (Output, error) {
 
 		envelope := n.loopback[0]
 		n.loopback = n.loopback[1:]
-		n.handleMessage(Receive{Envelope: envelope})
+		if err := n.handleMessage(Receive{Envelope: envelope}); err != nil {
+			return n.out, err
+		}
 	}
 
 	if n.host != nil {
@@ -205,7 +207,9 @@ func (n *Node) handleInput(in Input) error {
 		}
 	case Receive:
 		if in.Envelope != nil && n.accepts(in) {
-			n.handleMessage(in)
+			if err := n.handleMessage(in); err != nil {
+				return err
+			}
 		}
 		if n.server != nil && n.server.starts.outdated {
 			return ErrOutdated
@@ -247,12 +251,12 @@ func (n *Node) handleInput(in Input) error {
 	return nil
 }
 
-// handleMessage dispatches a message, unless it is for another node, cluster or generation.
-func (n *Node) handleMessage(in Receive) {
+// handleMessage dispatches a message, unless it is for another node, cluster or generation. The error wraps ErrBehind.
+func (n *Node) handleMessage(in Receive) error {
 	envelope := in.Envelope
 	isForThisCluster := envelope.GetClusterId() == n.id.ClusterID && envelope.Generation == n.id.Generation
 	if !isForThisCluster || envelope.To != n.id.ID {
-		return
+		return nil
 	}
 
 	// A clone may run another binary than the node, so its maximum cluster version does not count.
@@ -267,7 +271,7 @@ func (n *Node) handleMessage(in Receive) {
 			n.server.senderKeys[envelope.From] = in.Sender.Key
 			n.server.stepRaft(in)
 		}
-		return
+		return nil
 	}
 
 	switch body := envelope.Body.(type) {
@@ -291,11 +295,16 @@ func (n *Node) handleMessage(in Receive) {
 			n.host.handleServerList(body.ServerList)
 		}
 	case *logv1.Envelope_Grant:
+		// A node that is only a host has no state, and learns the cluster version here.
+		if err := n.checkClusterVersion(body.Grant.GetSettings()); err != nil {
+			return err
+		}
 		if n.host != nil {
 			n.grantedSlowDisks = envelope.SlowDisks
 			n.host.handleGrant(envelope.From, body.Grant)
 		}
 	}
+	return nil
 }
 
 // sendMessage fills in the envelope and emits the message. A message to this node is handled within

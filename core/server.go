@@ -78,7 +78,7 @@ func newServer(n *Node, stored *disk) (*server, error) {
 	}
 	s.clients.init()
 	s.rounds.init(n.cfg.Seed)
-	if err := s.checkClusterVersion(stored.state); err != nil {
+	if err := s.checkClusterVersion(stored.state.Settings()); err != nil {
 		return nil, err
 	}
 
@@ -455,7 +455,7 @@ func (s *server) finishReady(rd *raft.Ready) error {
 		if err := s.installEntry(entry); err != nil {
 			return err
 		}
-		if err := s.checkClusterVersion(s.state); err != nil {
+		if err := s.checkClusterVersion(s.state.Settings()); err != nil {
 			return err
 		}
 	}

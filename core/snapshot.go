@@ -96,7 +96,7 @@ func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
 	if index := snap.GetMetadata().GetIndex(); state.Revision() != index {
 		return nil, fmt.Errorf("core: the snapshot of entry %d contains the state of entry %d", index, state.Revision())
 	}
-	if err := s.checkClusterVersion(state); err != nil {
+	if err := s.checkClusterVersion(state.Settings()); err != nil {
 		return nil, err
 	}
 

@@ -42,15 +42,12 @@ func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Respons
 // all run a release with version 2, and nobody has used its new field. The cluster is still at version 1, so each node can
 // return to the old release. The first request that sets the field raises the version in the same entry. If n3 has
 // gone back by then, the request is refused. If n3 goes back later, it stops at that entry, and never drops the field.
+//
+// No refusal may follow the call. A dry run calls only refuseUnsupportedVersion.
 func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
-	if version <= tx.meta.Settings.GetClusterVersion() {
-		return nil
-	}
-
-	for n := range tx.Nodes {
-		if n.MaxClusterVersion < version && limitsClusterVersion(n) {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionUnsupported, version, n.Name, n.MaxClusterVersion)
-		}
+	refusal := tx.refuseUnsupportedVersion(version)
+	if refusal != nil || version <= tx.meta.Settings.GetClusterVersion() {
+		return refusal
 	}
 
 	tx.meta.Settings = clone(tx.meta.Settings)
@@ -59,9 +56,23 @@ func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
 	return nil
 }
 
+// refuseUnsupportedVersion returns a refusal if the cluster is below a version, and can't rise to it.
+func (s *State) refuseUnsupportedVersion(version uint32) *logv1.Response {
+	if version <= s.meta.Settings.GetClusterVersion() {
+		return nil
+	}
+
+	for n := range s.Nodes {
+		if n.MaxClusterVersion < version && limitsClusterVersion(n) {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionUnsupported, version, n.Name, n.MaxClusterVersion)
+		}
+	}
+	return nil
+}
+
 // checkKnown refuses a request with an operation or a field of a newer release. Suppose that n2 is upgraded, accepts a VM
 // with a new field, and forwards it to the older leader n1. Otherwise n1 would ignore the field, or store it without
-// raising the cluster version. The reports of newer hosts are not requests, and their new fields are ignored.
+// raising the cluster version. The reports of newer hosts are not requests, and are never refused.
 func checkKnown(cmd *logv1.Command) *logv1.Response {
 	if cmd.RequestId == "" {
 		return nil

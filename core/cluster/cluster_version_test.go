@@ -8,22 +8,23 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 const nextVersion = MaxClusterVersion + 1
 
 func raiseOp() *logv1.SetSettingsOp { return settingsOp(fields{"ClusterVersion": nextVersion}) }
 
-// install records that the program of a node supports a cluster version.
-func (s *scene) install(node string, version uint32) {
+// supportVersion records that the program of a node supports a cluster version.
+func (s *scene) supportVersion(node string, version uint32) {
 	s.apply(&logv1.MaxClusterVersionOp{NodeId: s.id(node), MaxClusterVersion: version})
 }
 
 // upgradedExceptAnt returns a cluster in which only ant, the host of the VM web, lacks the next version.
 func upgradedExceptAnt(t *testing.T) *scene {
 	s := webScene(t, statefulSpec())
-	s.install("server", nextVersion)
-	s.install("bee", nextVersion)
+	s.supportVersion("server", nextVersion)
+	s.supportVersion("bee", nextVersion)
 	return s
 }
 
@@ -35,7 +36,7 @@ func TestReportOfClusterVersionWithoutNewsIsIgnored(t *testing.T) {
 
 func TestUpgradeOfAllMembersKeepsTheClusterVersion(t *testing.T) {
 	s := upgradedExceptAnt(t)
-	s.install("ant", nextVersion)
+	s.supportVersion("ant", nextVersion)
 	wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion)
 }
 
@@ -43,8 +44,8 @@ func TestOlderMemberPreventsANewClusterVersion(t *testing.T) {
 	for name, prepare := range map[string]func(*scene){
 		"a host that was never upgraded": func(*scene) {},
 		"a host that has gone back": func(s *scene) {
-			s.install("ant", nextVersion)
-			s.install("ant", MaxClusterVersion)
+			s.supportVersion("ant", nextVersion)
+			s.supportVersion("ant", MaxClusterVersion)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -68,7 +69,7 @@ func TestLostServerPreventsANewClusterVersionWhileItIsInTheConfiguration(t *test
 
 func TestClusterVersionRisesOnRequestOnceNoMemberIsOlder(t *testing.T) {
 	for name, prepare := range map[string]func(*scene){
-		"the last host is upgraded": func(s *scene) { s.install("ant", nextVersion) },
+		"the last host is upgraded": func(s *scene) { s.supportVersion("ant", nextVersion) },
 		"the last host is lost":     func(s *scene) { s.loseHost("ant") },
 		"the last host is removed": func(s *scene) {
 			s.accept(&logv1.DeleteVMOp{Name: "web"})
@@ -88,10 +89,10 @@ func TestClusterVersionRisesOnRequestOnceNoMemberIsOlder(t *testing.T) {
 
 func TestClusterVersionNeverFalls(t *testing.T) {
 	s := upgradedExceptAnt(t)
-	s.install("ant", nextVersion)
+	s.supportVersion("ant", nextVersion)
 	s.accept(raiseOp())
 
-	s.install("ant", MaxClusterVersion)
+	s.supportVersion("ant", MaxClusterVersion)
 	s.accept(settingsOp(fields{"KillMs": 6000}))
 	s.refuse(settingsOp(fields{"ClusterVersion": MaxClusterVersion}), codeInvalid, text.SettingsInvalid, text.ClusterVersionNeverFalls.With(nextVersion))
 	wantEqual(t, s.Settings().ClusterVersion, nextVersion)
@@ -113,5 +114,24 @@ func TestRequestOfNewerReleaseIsRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			webScene(t, statelessSpec()).refuse(request, codePrecondition, text.RequestOfNewerRelease)
 		})
+	}
+}
+
+// A server compares the cluster version only after it has loaded or installed the records.
+func TestVMWithSourceOfNewerReleaseCanBeLoaded(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	vm := clone(s.VM("web"))
+	vm.Spec = withNewField(&blixardv1.VMSpec{})
+
+	loaded, err := Load(func(yield func(key, value []byte) bool) {
+		s.Records(func(key string, value []byte) {
+			if key == vmKey("web") {
+				value = logv1.Encode(vm)
+			}
+			yield([]byte(key), value)
+		})
+	})
+	if err != nil || loaded.VM("web") == nil {
+		t.Fatalf("got the error %v, want a state with the VM", err)
 	}
 }

@@ -130,6 +130,15 @@ func TestRequestWithoutStoredAnswerIsDiscarded(t *testing.T) {
 	s.wantDiscardedFor("no stored answer", cordonAtRevision(s.Revision()), func(tx *tx) { tx.dispatchOp() })
 }
 
+func TestRefusalThatRaisesTheClusterVersionIsDiscarded(t *testing.T) {
+	s := upgradedExceptAnt(t)
+	s.supportVersion("ant", nextVersion)
+	s.wantDiscardedFor("would raise the cluster version", cordonAtRevision(s.Revision()), func(tx *tx) {
+		tx.requireClusterVersion(nextVersion)
+		tx.rememberAnswer(tx.cmd, &logv1.Response{Error: &logv1.Error{Code: codePrecondition}})
+	})
+}
+
 func TestSecondExecutionOfRequestIsDiscarded(t *testing.T) {
 	s := newScene(t, "ant")
 	cmd := cordonAtRevision(s.Revision())

@@ -13,10 +13,7 @@ import (
 func (s *State) requestViolation(cmd *logv1.Command, change Change) string {
 	// Each decision ends with the only write of Meta.
 	if change.Key == metaKey {
-		if cmd.GetRequestId() != "" && getRecord[*logv1.DedupeRecord](s, dedupeKey(cmd)) == nil {
-			return "the request would have no stored answer"
-		}
-		return ""
+		return s.answerViolation(cmd, change)
 	}
 
 	old, next := versionsAs[*logv1.DedupeRecord](change.previous, change.Record)
@@ -29,6 +26,24 @@ func (s *State) requestViolation(cmd *logv1.Command, change Change) string {
 		return s.forgettingViolation(old)
 	case next.Index != old.Index:
 		return fmt.Sprintf("the request of entry %d would be executed again", old.Index)
+	}
+	return ""
+}
+
+// answerViolation requires that a request has a stored answer, and that a refused one leaves the way back from an upgrade open.
+func (s *State) answerViolation(cmd *logv1.Command, metaChange Change) string {
+	if cmd.GetRequestId() == "" {
+		return ""
+	}
+	answer := getRecord[*logv1.DedupeRecord](s, dedupeKey(cmd))
+	if answer == nil {
+		return "the request would have no stored answer"
+	}
+
+	old, next := versionsAs[*logv1.Meta](metaChange.previous, metaChange.Record)
+	raisesVersion := old.GetSettings().GetClusterVersion() < next.GetSettings().GetClusterVersion()
+	if raisesVersion && answer.Response.GetError() != nil {
+		return "a refused request would raise the cluster version"
 	}
 	return ""
 }

@@ -103,7 +103,7 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 	op = edited(op, fields{"NodeId": s.id("bee"), "Node.Address": "bee:2"})
 	s.refuse(op, codePrecondition, text.RejoinAsHost, member.MaxServers)
 	wantFields(t, s.accept(edited(op, fields{"Node.Server": false})).GetNode(), fields{"Server": nil})
-	wantEqual(t, s.Settings().ClusterVersion, MaxClusterVersion+1)
+	wantEqual(t, s.NodeByName("ant").MaxClusterVersion, MaxClusterVersion+1)
 }
 
 func TestRestoreKeepsAPITokensButNoInvitation(t *testing.T) {

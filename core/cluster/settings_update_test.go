@@ -18,8 +18,8 @@ func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	wantProto(t, s.ignore(settingsOp(fields{"ClusterVersion": MaxClusterVersion})).GetSettings(), sceneSettings())
 	for why, change := range map[string]fields{
-		text.LeaseBelowRenewals.With("8.999s", "3s"):               {"LeaseMs": 8999, "RenewMs": 3000},
-		text.LongLeaseTooShort.With("15s", "15s"):                  {"LongLeaseMs": 15_000},
+		text.LeaseBelowRenewals.With("8.999s", "3s"): {"LeaseMs": 8999, "RenewMs": 3000},
+		text.LongLeaseTooShort.With("15s", "15s"):    {"LongLeaseMs": 15_000},
 	} {
 		s.refuse(settingsOp(change), codeInvalid, text.SettingsInvalid, why)
 	}

@@ -46,7 +46,7 @@ const placementLimit = time.Minute
 //     status.
 //   - No other guest runs, and deleted VMs leave no directory.
 //   - Every server has applied every entry, and every node has the list of servers.
-//   - The cluster has the highest version that all members support.
+//   - The record of each member has the cluster version that its program supports.
 func (w *env) checkConvergence() {
 	w.checks["convergence"]++
 	if w.checkWrite("healed") {

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// A server whose program is older than its data can't run its node. The daemon still serves its Unix socket,
+// A daemon whose program is older than its cluster can't run its node. The daemon still serves its Unix socket,
 // because the way back from an upgrade is a restore or a rejoin with the node's identity. A node that the
 // restored cluster lacks needs an invitation. Other nodes get no answer, so a restore finds no old server.
 
@@ -33,7 +33,7 @@ func (d *daemon) stayBehind(id core.Identity, err error) bool {
 	return true
 }
 
-// handleLoopError ends the daemon, unless the node has only found a newer cluster version in its log.
+// handleLoopError ends the daemon, unless the node has only found a newer cluster version in its log or in a Grant.
 func (d *daemon) handleLoopError(live *liveNode) {
 	if !errors.Is(live.loop.err, core.ErrBehind) {
 		d.reportFatal(d.explainOutdated(live.loop.err))

@@ -1942,8 +1942,8 @@ func (x *PatchTagsOp) GetName() string {
 	return ""
 }
 
-// MaxClusterVersionOp records the maximum cluster version that a node's binary supports. The cluster version is the lowest
-// among its members, and never decreases.
+// MaxClusterVersionOp records the maximum cluster version that a node's binary supports. The cluster version can rise to the lowest
+// among its members.
 type MaxClusterVersionOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

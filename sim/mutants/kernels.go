@@ -45,6 +45,30 @@ func runOutdatedVM(s *sim.Story, onHostLoss blixardv1.OnHostLoss) (host *world.M
 	return host, old
 }
 
+// A VM of a project leaves a template on its host. Then a VM without a project starts there, with the same kernel and machine.
+func startLikeVMOfProject(s *sim.Story) {
+	storeKernel(s, "6.1")
+	config := &logv1.ContainerConfig{References: []string{"app:1"}, Command: []string{"/app"}}
+	mustSend(s, &logv1.AddContainerOp{Digest: announceOnServer(s, "image 0").Digest, Container: config})
+	spec := &blixardv1.VMSpec{
+		Source:      &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: "app:1", SizeBytes: 256 * blixardv1.MiB}},
+		MemoryBytes: 256 * blixardv1.MiB,
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_QEMU,
+	}
+
+	host := s.Machines[1]
+	cordonOthers(s, host)
+	create := client.NewOperation(&logv1.CreateVMOp{Name: "shop-web", Spec: spec})
+	create.Command.Project = "shop"
+	require(s, "the VM of the project is created", s.Do(create).Error == nil)
+	s.AwaitRunning("shop-web")
+	s.Wait(10 * time.Second)
+	require(s, "the host has a template", s.HasTemplate(host))
+
+	s.MustDo(client.Create, "a", spec)
+	s.AwaitRunning("a")
+}
+
 // awaitKernel waits until the VM a runs, and requires that it has a kernel.
 func awaitKernel(s *sim.Story, kernel string) {
 	s.Wait(time.Minute)

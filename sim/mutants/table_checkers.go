@@ -357,7 +357,7 @@ var checkerBugs = []Mutant{
 	},
 	{
 		Name: "TemplateOfProjectsShared", What: "a VM without a project gets the template of a project",
-		Caught: []string{ownTemplate}, Harder: sim.Templates,
+		Caught: []string{ownTemplate}, Story: startLikeVMOfProject,
 	},
 	// texts
 	{

@@ -60,7 +60,7 @@
       # Everything that scripts/test and scripts/demo need.
       devShells = each (pkgs: {
         default = pkgs.mkShell {
-          packages = [ pkgs.go pkgs.nodejs pkgs.just pkgs.qemu pkgs.e2fsprogs pkgs.dpkg pkgs.shellcheck pkgs.nix ];
+          packages = [ pkgs.go pkgs.nodejs pkgs.just pkgs.qemu pkgs.e2fsprogs pkgs.dpkg pkgs.redis pkgs.shellcheck pkgs.nix ];
         };
       });
 

@@ -4,7 +4,7 @@
 default:
     @just --list --unsorted
 
-# Show a microVM survive the loss of its host (--stay leaves the cluster up)
+# Show Redis and its data survive the loss of its host (--stay leaves the cluster up)
 demo *args:
     scripts/demo {{args}}
 

@@ -1,6 +1,6 @@
 //go:build linux && amd64
 
-// Command blixard-testguest is the whole user space of the guest that the demo and the tests boot. The
+// Command blixard-testguest is the whole user space of the guest that the tests boot. The
 // parameters come from the kernel's command line (package vmm/guest/testparams). The guest serves the
 // agent's port, as blixard-guest does.
 //

@@ -1,4 +1,4 @@
-// Package guest packs the initramfs of a guest: for container images, or for the demo and the tests.
+// Package guest packs the initramfs of a guest: for container images, or for the tests.
 //
 // A microVM starts from a kernel and an initramfs. The kernel comes unchanged from a distribution.
 // The initramfs is the guest's whole user space: one static program as /init, and kernel modules,

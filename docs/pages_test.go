@@ -67,6 +67,21 @@ func headingAnchors(t *testing.T, page string) (list []string) {
 	return list
 }
 
+func TestReadmeShowsComposeFileOfDemo(t *testing.T) {
+	readme, err := os.ReadFile("../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	compose, err := os.ReadFile("../testdata/demo/compose.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if !strings.Contains(string(readme), "```yaml\n"+string(compose)+"```") {
+		t.Errorf("README.md has no block with testdata/demo/compose.yaml:\n%s", compose)
+	}
+}
+
 // Messages, units and comments name pages by their paths, under which the packages install them too.
 func TestCodeNamesExistingPages(t *testing.T) {
 	repository := os.DirFS("..")

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -29,12 +30,20 @@ type decisionsChecker struct {
 	bugs map[string]*logv1.Bug // of the newest state, by key
 	// omitted has the assignments that a fault has taken out of a delta. Each explains one correction.
 	omitted map[vmOnHost]bool
+	// correctedUIDs has the uid in each correction, by index, because the event names only a VM that is still on the host.
+	correctedUIDs map[uint64]string
 }
 
 type vmOnHost struct{ vm, host string }
 
 func (ck *decisionsChecker) subscribe(w *env) {
 	on(w, func(e world.Decided) { ck.compareForks(w, e) })
+	ck.correctedUIDs = map[uint64]string{}
+	on(w, func(e world.Decided) {
+		if correction := e.Decision.Command.GetHostReport().GetCorrection(); correction != nil {
+			ck.correctedUIDs[e.Decision.Index] = correction.Uid
+		}
+	})
 	ck.omitted = map[vmOnHost]bool{}
 	on(w, func(e world.AssignmentOmitted) { ck.omitted[vmOnHost{w.Newest.Names[e.UID], e.Host.NodeName}] = true })
 	on(w, func(e world.EntryApplied) {
@@ -107,7 +116,8 @@ func (ck *decisionsChecker) checkCorrection(w *env, event *logv1.Event) {
 	corrected := vmOnHost{event.Vm, event.Node}
 	isOnlyVM := event.Message == text.HostCorrected.With(1)
 	if !ck.omitted[corrected] || !isOnlyVM {
-		w.FailRun(HostsGetChanges, "index %d: %s had another assignment of %s than the state: %s", event.Index, event.Node, event.Vm, event.Message)
+		vm := cmp.Or(event.Vm, ck.correctedUIDs[event.Index], "a VM")
+		w.FailRun(HostsGetChanges, "index %d: %s had another assignment of %s than the state: %s", event.Index, event.Node, vm, event.Message)
 	}
 	delete(ck.omitted, corrected)
 }

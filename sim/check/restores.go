@@ -1,6 +1,7 @@
 package check
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -22,7 +23,9 @@ import (
 // The checkers of volumes and replicas have no rule for restores. They require the newest bytes, until this
 // checker tells them that an operator has accepted another file, or an empty volume.
 type restoresChecker struct {
-	lacksMachine bool // a machine that may have disks will never report
+	// In both cases, a machine that may have disks will never report.
+	mayHaveOtherMachines bool   // the confirmation has not ruled out machines that the backup lacks
+	removedUnreported    string // the name of the last node that was removed before its report
 }
 
 // The promises of restoresChecker.
@@ -33,7 +36,7 @@ const (
 
 func (ck *restoresChecker) subscribe(w *env) {
 	on(w, func(world.ClusterRestored) {
-		ck.lacksMachine = false
+		*ck = restoresChecker{}
 		checkRestoreIsCold(w, w.Backup)
 	})
 	on(w, func(e world.EntryApplied) {
@@ -149,13 +152,13 @@ func (ck *restoresChecker) followMachines(w *env, accepted *logv1.Command) {
 			w.FailRun(NeverGuesses, "index %d: the old machines are confirmed without a request", w.Newest.Index)
 		}
 		if !confirmation.GetNoOtherMachines() {
-			ck.lacksMachine = true
+			ck.mayHaveOtherMachines = true
 		}
 	}
 
 	removal := accepted.GetRemoveNode()
 	if removal != nil && w.before.NodeByName(removal.Name).GetHost().GetInventoryPending() {
-		ck.lacksMachine = true
+		ck.removedUnreported = removal.Name
 	}
 }
 
@@ -208,10 +211,20 @@ func (ck *restoresChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 	w.CountEvent("VolumeFound")
 	latest := &w.Newest
 
-	hasUnreported := anyNode(latest, func(node *logv1.Node) bool { return node.Host.GetInventoryPending() })
-	if hasUnreported || ck.lacksMachine || volume.NodeId == 0 {
-		w.FailRun(NeverGuesses, "index %d: locating %s ends by itself, without a file or without all reports",
-			latest.Index, volume.Name)
+	ends := fmt.Sprintf("index %d: locating %s ends by itself", latest.Index, volume.Name)
+	for _, node := range world.SortedValues(latest.Nodes) {
+		if node.Host.GetInventoryPending() {
+			w.FailRun(NeverGuesses, "%s, although the node %s has not reported its disks yet", ends, node.Name)
+		}
+	}
+	if ck.removedUnreported != "" {
+		w.FailRun(NeverGuesses, "%s, although the node %s was removed before it reported its disks", ends, ck.removedUnreported)
+	}
+	if ck.mayHaveOtherMachines {
+		w.FailRun(NeverGuesses, "%s, although the confirmation has not ruled out machines that the backup lacks", ends)
+	}
+	if volume.NodeId == 0 {
+		w.FailRun(NeverGuesses, "%s, without a file", ends)
 	}
 	w.damage.onFound(w, volume)
 }

@@ -206,10 +206,17 @@ func (ck *scrubsChecker) checkRemoval(w *env, machine *world.Machine, file *worl
 	w.checks["scrubs"]++
 
 	for _, d := range w.coldDifferences(w.writerFileOf(volume), file.Blocks) {
-		if hasSector(scrubbed.reported, d.sector) || slices.Contains(scrubbed.toKeep, d) {
-			w.FailRun(keepsDiffering, "%s deletes its copy of volume %s, whose sector %d has %x; the writer has %x",
-				machine.Name, volume.Name, d.sector, d.mirrorValue, d.writerValue)
+		isRecorded := hasSector(scrubbed.reported, d.sector)
+		if !isRecorded && !slices.Contains(scrubbed.toKeep, d) {
+			continue
 		}
+
+		record := "the cluster had recorded this difference"
+		if !isRecorded {
+			record = "the sector differed when the retirement began, and the last record of the copy lacks this difference"
+		}
+		w.FailRun(keepsDiffering, "%s deletes its copy of volume %s, whose sector %d has %x; the writer has %x; %s",
+			machine.Name, volume.Name, d.sector, d.mirrorValue, d.writerValue, record)
 	}
 }
 

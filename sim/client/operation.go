@@ -140,7 +140,11 @@ func (op *Operation) succeeded() bool { return !op.Unknown && op.Error == nil }
 type operationStart struct{ op *Operation }
 
 func (b operationStart) String() string {
-	return fmt.Sprintf("client %d: %s %s", b.op.Client, b.op.Verb, b.op.Name)
+	line := fmt.Sprintf("client %d: %s %s", b.op.Client, b.op.Verb, b.op.Name)
+	if b.op.Verb == RemoveLostNode { // so that one search finds each removal
+		line += " (a RemoveNode)"
+	}
+	return line
 }
 
 func (op *Operation) recordResult(reply *core.Reply) {

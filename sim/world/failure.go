@@ -19,6 +19,7 @@ type Failure struct {
 	At      time.Duration
 	Event   uint64
 	Last    []string
+	NodeIDs []string // for each machine, the ids that it has had
 }
 
 // Panicked is the promise that a panic breaks.
@@ -49,12 +50,13 @@ func (w *World) FailRun(promise, format string, args ...any) {
 		Phase:   w.Phase.String(),
 		At:      time.Duration(w.Now),
 		Event:   w.trace.Events,
+		NodeIDs: w.describeNodeIDs(),
 	}
 	if _, file, line, ok := runtime.Caller(1); ok {
 		failure.Source = fmt.Sprintf("%s:%d", file[strings.LastIndex(file, "/sim/")+1:], line)
 	}
 	for _, l := range w.trace.LastLines(30) {
-		failure.Last = append(failure.Last, l.String())
+		failure.Last = append(failure.Last, w.trace.Format(l))
 	}
 	w.Failure = failure
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/seed/trace"
 )
 
 func (w *World) sendMessage(from *Machine, msg *core.Message) {
@@ -53,6 +54,7 @@ func (m *Machine) reportSnapshotSent(after int64, result core.SnapshotSent) {
 // transmitPacket applies the network's faults to a packet, and reports whether a delivery was
 // scheduled.
 func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
+	p.sentAt = w.Now
 	if w.Net.IsCut(from.Index, to.Index) {
 		Emit(w, PacketSent{from, to, p, w.Now, "cut off"})
 		return false
@@ -118,7 +120,9 @@ func (w *World) scheduleArrival(from, to *Machine, p *Packet, due int64) {
 
 // InjectMessage makes a message arrive at a machine now, whatever the faults of the network are.
 func (w *World) InjectMessage(to *Machine, sender core.Sender, msg *core.Message) {
-	w.push(queued{at: w.Now, kind: evArrive, m: to, n: uint64(to.Index), ref: newPacket(sender, msg)})
+	p := newPacket(sender, msg)
+	p.sentAt = w.Now
+	w.push(queued{at: w.Now, kind: evArrive, m: to, n: uint64(to.Index), ref: p})
 }
 
 // deliverPacket hands a packet to its recipient's daemon, if that is reachable.
@@ -161,9 +165,20 @@ func (w *World) receivePacket(m *Machine, p *Packet) {
 	w.mutateArrival(in.Envelope)
 	w.omitAssignment(m, in.Envelope.GetGrant())
 	if in.Raft == nil {
-		w.LogEvent(m, p.Encoded)
+		w.logReceipt(m, p)
 	}
 
 	in.LoadSnapshot(m.Daemon.Node.Status)
 	m.Daemon.stepNode(in)
+}
+
+// logReceipt adds the line for a message, and marks a duplicate or a late one.
+func (w *World) logReceipt(m *Machine, p *Packet) {
+	isLate := w.Now-p.sentAt >= int64(time.Second)
+	if isLate || p.isReceived {
+		w.LogEvent(m, trace.Delayed{Encoded: p.Encoded, SentAt: p.sentAt, IsDuplicate: p.isReceived})
+	} else {
+		w.LogEvent(m, p.Encoded)
+	}
+	p.isReceived = true
 }

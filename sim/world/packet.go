@@ -19,6 +19,10 @@ type Packet struct {
 	Sum     uint64        // checksum of msg
 	Sender  core.Sender
 	Key     string // that the recipient must have
+
+	// These are only for the lines of the trace.
+	sentAt     int64
+	isReceived bool
 }
 
 // Size returns the approximate size of a packet in bytes.

@@ -2,6 +2,8 @@ package world
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/sim/seed/trace"
 )
@@ -47,6 +49,39 @@ func (w *World) LogEvent(m *Machine, what any) {
 	}
 	w.trace.AddLine(line)
 	Emit(w, LineLogged{line})
+}
+
+// MachineName returns the name of the machine that has or had a node id, or "". Clones share an id, as in "n2/n5".
+func (w *World) MachineName(id uint64) string {
+	if id == 0 {
+		return ""
+	}
+
+	var names []string
+	for _, m := range w.machinesByID[id] {
+		names = append(names, m.Name)
+	}
+	return strings.Join(names, "/")
+}
+
+// describeNodeIDs returns a text such as "n1 is node 1, 9" for each machine, with all ids that the machine has had.
+func (w *World) describeNodeIDs() (machines []string) {
+	for _, m := range w.Machines {
+		var ids []string
+		for _, member := range w.Members {
+			id := fmt.Sprint(member.ID)
+			if member.Name != m.Name {
+				id += " (named " + member.Name + ")"
+			}
+			if slices.Contains(w.machinesByID[member.ID], m) && !slices.Contains(ids, id) {
+				ids = append(ids, id)
+			}
+		}
+		if len(ids) > 0 {
+			machines = append(machines, m.Name+" is node "+strings.Join(ids, ", "))
+		}
+	}
+	return machines
 }
 
 // TraceText adds a line to the trace and to its hash.

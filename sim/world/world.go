@@ -130,6 +130,7 @@ func New(cfg Config) *World {
 		openCalls:       map[*servedCall]bool{},
 	}
 	w.trace.Output = cfg.Log
+	w.trace.MachineName = w.MachineName
 
 	w.family.Seed = cfg.Seed
 	w.streams = streams{

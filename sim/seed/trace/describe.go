@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -27,6 +28,38 @@ var (
 // ExpandMarkers is like [text.Sentence], and also expands the markers in the quoted strings of a printed record.
 func ExpandMarkers(s string) string {
 	return text.Sentence(escapedMarkers.ReplaceAllStringFunc(s, escapedSeparators.Replace))
+}
+
+// Delayed is an encoded message that a node receives long after it was sent, or more than once.
+type Delayed struct {
+	Encoded     []byte
+	SentAt      int64
+	IsDuplicate bool
+}
+
+func (d Delayed) String() string {
+	kind := "late"
+	if d.IsDuplicate {
+		kind = "duplicate"
+	}
+	return fmt.Sprintf("%s [%s, sent at %s]", describe(d.Encoded), kind, FormatTime(d.SentAt))
+}
+
+// nodeID matches a node id in the result of Describe, or in a printed record. The group is the id.
+var nodeID = regexp.MustCompile(`\b(?:` +
+	`(?:Heartbeat of|Hello of|Directory of|passed on by|hears that|Grant(?: \(.*?\))? to) |` +
+	`(?:\w*node_ids?|\w+_nodes|\w+_peers):` +
+	`)(\d+)\b`)
+
+// NameNodes returns a line with a name after each node id, as in "Heartbeat of 6(n4)". nameOf returns "" for an unknown id.
+func NameNodes(line string, nameOf func(id uint64) string) string {
+	return nodeID.ReplaceAllStringFunc(line, func(match string) string {
+		id, err := strconv.ParseUint(nodeID.FindStringSubmatch(match)[1], 10, 64)
+		if err != nil || nameOf(id) == "" {
+			return match
+		}
+		return match + "(" + nameOf(id) + ")"
+	})
 }
 
 func describe(what any) string {
@@ -79,9 +112,9 @@ func DescribeEnvelope(env *logv1.Envelope) string {
 func describeGrant(g *logv1.Grant) string {
 	kind := "Grant"
 	if g.Nonce == 0 {
-		kind = "push"
+		kind = "Grant (push)"
 	} else if !g.Granted {
-		kind = "refusal (" + g.Refusal + ")"
+		kind = "Grant (refusal: " + g.Refusal + ")"
 	}
 
 	line := fmt.Sprintf("%s to %d: epoch %d, nonce %x", kind, g.NodeId, g.Epoch, g.Nonce)

@@ -20,6 +20,9 @@ type Trace struct {
 	last   [lastKept]Line // a ring
 	lines  int            // how many were ever added
 	Output io.Writer      // nil: silent
+
+	// MachineName returns the name of the machine with a node id, or "". It may be nil.
+	MachineName func(id uint64) string
 }
 
 const lastKept = 64
@@ -71,7 +74,7 @@ func (t *Trace) AddLine(l Line) {
 	t.last[t.lines%lastKept] = l
 	t.lines++
 	if t.Output != nil {
-		fmt.Fprintln(t.Output, l)
+		fmt.Fprintln(t.Output, t.Format(l))
 	}
 }
 
@@ -83,6 +86,14 @@ func (t *Trace) LastLines(most int) []Line {
 		out = append(out, t.last[i%lastKept])
 	}
 	return out
+}
+
+// Format returns the text of a line, with the machine after each node id.
+func (t *Trace) Format(l Line) string {
+	if t.MachineName == nil {
+		return l.String()
+	}
+	return NameNodes(l.String(), t.MachineName)
 }
 
 func (l Line) String() string {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -16,6 +17,28 @@ import (
 //
 // The models of machines, data and users continue through a restore. The models of records begin again with the
 // restored state, which the checker "desired" compares with that of the backup.
+
+const serversLost = "all servers are lost"
+
+// A DisasterStep is the loss of all servers, or a restore.
+type DisasterStep struct {
+	At           time.Duration `json:"at"`
+	Text         string        `json:"text"`
+	FaultsBefore int           `json:"faults_before"` // its position in Result.Injected
+}
+
+// recordDisasters collects the steps for the report of a failure.
+func (s *Simulation) recordDisasters() {
+	add := func(text string) {
+		s.disasters = append(s.disasters, DisasterStep{time.Duration(s.Now), text, len(s.Faults.Steps)})
+	}
+	world.Observe(s.World, func(world.ClusterLost) { add(serversLost) })
+	world.Observe(s.World, func(world.RestoreBegun) {
+		text := fmt.Sprintf("the cluster is restored from the backup at index %d", s.Backup.Meta().GetApplied())
+		add(text)
+		s.LogEvent(nil, text)
+	})
+}
 
 // runRestores runs the disasters of a random world, and the phases after them.
 func (s *Simulation) runRestores() {
@@ -99,7 +122,7 @@ func (s *Simulation) startRejoin(m, home *world.Machine, random *rand.Rand) {
 
 // loseServers ends the generation.
 func (s *Simulation) loseServers() {
-	s.TraceText(nil, "all servers are lost")
+	s.TraceText(nil, serversLost)
 	s.CountEvent("Disaster")
 
 	const hangUp = true // the peers see their connections close

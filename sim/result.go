@@ -22,6 +22,7 @@ type Result struct {
 	Checks    map[string]int    `json:"checks"`
 	Excused   map[string]int    `json:"excused,omitempty"` // the uses of each exemption
 	Injected  []string          `json:"injected,omitempty"`
+	Disasters []DisasterStep    `json:"disasters,omitempty"`
 	Failure   *world.Failure    `json:"failure,omitempty"`
 	Used      client.UsedFields `json:"used,omitempty"`
 
@@ -42,6 +43,7 @@ func (s *Simulation) Result() Result {
 		Faults:    s.Counts,
 		Checks:    s.Checkers.Counts(),
 		Excused:   s.Excused,
+		Disasters: s.disasters,
 		Failure:   s.Failure,
 		Used:      s.Checkers.Used(),
 		Varied:    s.config.Varied,
@@ -61,9 +63,18 @@ func (r Result) Command() string {
 	}
 
 	if r.Mutant != "" {
-		return fmt.Sprintf("go run ./cmd/blixard-sim run %s -mutant=%s", r.Flags(), r.Mutant)
+		return r.RunCommand()
 	}
-	return fmt.Sprintf("go test ./sim -run TestSeeds %s -v", r.Flags())
+	return "go test ./sim " + r.Flags()
+}
+
+// RunCommand returns the command of blixard-sim that repeats the run of a seed.
+func (r Result) RunCommand() string {
+	command := "go run ./cmd/blixard-sim run " + r.Flags()
+	if r.Mutant != "" {
+		command += " -mutant=" + r.Mutant
+	}
+	return command
 }
 
 // Flags returns the flags that select the world of a seed.

@@ -27,6 +27,7 @@ type Simulation struct {
 
 	config        Config
 	marks         map[string]time.Duration // as in Result
+	disasters     []DisasterStep           // as in Result
 	resumeDeploys func()
 	formedAt      int64
 	lastUnready   uint64 // the node that isFormed last found not ready
@@ -54,6 +55,7 @@ func New(cfg Config) *Simulation {
 		marks:    map[string]time.Duration{},
 	}
 	mark.Observe(s.recordMark)
+	s.recordDisasters()
 	return s
 }
 

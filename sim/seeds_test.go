@@ -84,8 +84,7 @@ func runSeed(t *testing.T, profile string, seed uint64) sim.Result {
 func reportFailure(t *testing.T, cfg sim.Config, r sim.Result) {
 	t.Helper()
 	var b strings.Builder
-	report.WriteFailure(r, &b, gitCommit())
-	report.WriteHistory(cfg, &b)
+	report.WriteFailureWithHistory(r, cfg, &b, gitCommit())
 	cfg.Log = nil
 	timeline := report.Record(cfg)
 	timeline.Commit = gitCommit()
@@ -111,7 +110,9 @@ func TestSeeds(t *testing.T) {
 	if *oneSeed != 0 {
 		r := runSeed(t, *profile, *oneSeed)
 		t.Logf("trace hash: %016x", r.Hash)
-		t.Logf("%v simulated, %d events, faults %v, checks %v", r.Simulated, r.Events, r.Faults, r.Checks)
+		if testing.Verbose() { // otherwise only a failure would print the counters
+			t.Logf("%v simulated, %d events, faults %v, checks %v", r.Simulated, r.Events, r.Faults, r.Checks)
+		}
 		return
 	}
 	n := *seeds

@@ -165,24 +165,24 @@ func runCommand(args []string) int {
 
 	wall := time.Since(start).Round(time.Millisecond)
 	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", result.Seed, result.Simulated, wall, result.Events, result.Steps)
-	fmt.Printf("faults: %v\nchecks: %v\nexemptions: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Excused, result.Hash)
 	if result.Failure != nil {
-		report.WriteFailure(result, os.Stdout, gitCommit())
-		printHistory(which, files, *convergenceTimeout)
+		printFailure(result, which, files, *convergenceTimeout)
 		return exitFailed
 	}
+	fmt.Printf("faults: %v\nchecks: %v\nexemptions: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Excused, result.Hash)
 	return exitOK
 }
 
-// printHistory repeats a failed run for the history of its records.
-func printHistory(which *worldSelector, files []string, convergenceTimeout time.Duration) {
+// printFailure prints the report of a failed run, and repeats the run for the history of its records.
+func printFailure(result sim.Result, which *worldSelector, files []string, convergenceTimeout time.Duration) {
 	cfg, err := which.loadConfig(files)
 	if err != nil {
+		report.WriteFailure(result, os.Stdout, gitCommit())
 		fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 		return
 	}
 	cfg.ConvergenceTimeout = convergenceTimeout
-	report.WriteHistory(cfg, os.Stdout)
+	report.WriteFailureWithHistory(result, cfg, os.Stdout, gitCommit())
 }
 
 // gitCommit returns the commit of this build, or else that of the working directory.

@@ -56,10 +56,9 @@ func soakCommand(args []string) int {
 	}
 
 	if len(totals.failed) > 0 {
-		report.WriteFailure(totals.failed[0], os.Stdout, gitCommit())
 		which.seed = totals.failed[0].Seed
 		which.varied = totals.failed[0].Varied
-		printHistory(which, nil, 0)
+		printFailure(totals.failed[0], which, nil, 0)
 		if *out != "" {
 			if err := saveFailure(which, *out, *jobs); err != nil {
 				fmt.Fprintln(os.Stderr, "blixard-sim:", err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,11 +18,14 @@ import (
 
 // The limits of a history. Older lines are dropped.
 const (
-	maxSubjects   = 4
-	maxEntries    = 15 // of each subject
-	maxRequests   = 5  // of each subject, even if they are older than its latest entries
-	maxFailpoints = 20
-	maxLineLength = 400
+	maxSubjects = 4
+	maxEntries  = 15 // of each subject
+	maxRequests = 5  // of each subject, even if they are older than its latest entries
+
+	// A long line first loses the parts that rarely matter, and then its middle.
+	maxNoisyLength = 300
+	maxLineLength  = 700
+	maxTitleLength = 1200 // enough for a report about a VM and its volume
 
 	// The other records and the events of an entry are only context.
 	maxContextLines  = 6
@@ -34,9 +38,34 @@ type subject struct {
 	title    string // with its kind
 	isNode   bool
 	aliases  map[string]bool // the words by which a failure may name it
-	volumes  map[string]bool // the names of those that a VM has held
 	machines map[int]bool    // the indexes of the machines that it has been on
 	entries  []*logEntry     // that have changed it
+
+	// Successive VMs with the same name are one subject. The numbers are positions in entries.
+	firstOfUID map[string]int
+	volumes    map[string]int // by name: the last entry in which a VM has held the volume
+	first      int            // the earlier entries are about a VM that the failure doesn't mean
+
+}
+
+// hasHeld reports whether the subject is a VM that has held a volume.
+func (s *subject) hasHeld(volume *subject) bool {
+	last, isHeld := s.volumes[volume.name]
+	return isHeld && last >= s.first
+}
+
+// skipEarlierVMs leaves out the VMs before the first one whose uid is among the words, also as a part of the name of a disk.
+func (s *subject) skipEarlierVMs(words []string) {
+	var starts []int
+	for uid, start := range s.firstOfUID {
+		hasUID := func(word string) bool { return slices.Contains(strings.Split(word, "."), uid) }
+		if slices.ContainsFunc(words, hasUID) {
+			starts = append(starts, start)
+		}
+	}
+	if len(starts) > 0 {
+		s.first = slices.Min(starts)
+	}
 }
 
 // A history collects the changes of all records in a run, because the failure that selects among them comes last.
@@ -48,18 +77,19 @@ type history struct {
 	faults   []faultSpan // those that Injector.Steps lacks
 }
 
-// WriteHistory repeats a failed run, and writes the latest log entries that have changed the records that its failure names,
-// together with the faults of their machines. WriteHistory writes nothing if the failure names no record.
-func WriteHistory(cfg sim.Config, out io.Writer) {
+// writeHistory repeats a failed run, and writes the latest log entries that have changed the records that its failure names,
+// together with the faults of their machines. writeHistory returns the names of these records, and writes nothing without any.
+func writeHistory(cfg sim.Config, out io.Writer) (names []string) {
 	cfg.Log = nil
 	s := sim.New(cfg)
 	defer s.Close()
 
 	h := newHistory(s)
 	s.Run()
-	if s.Failure != nil {
-		h.write(s.Failure.Text, out)
+	if s.Failure == nil {
+		return nil
 	}
+	return h.write(s.Failure.Text, out)
 }
 
 func newHistory(s *sim.Simulation) *history {
@@ -89,7 +119,7 @@ func newHistory(s *sim.Simulation) *history {
 func (h *history) addChange(key string, record namedRecord, entry *logEntry) {
 	s := h.byKey[key]
 	if s == nil {
-		s = &subject{aliases: map[string]bool{}, volumes: map[string]bool{}, machines: map[int]bool{}}
+		s = &subject{aliases: map[string]bool{}, machines: map[int]bool{}, firstOfUID: map[string]int{}, volumes: map[string]int{}}
 		h.byKey[key] = s
 		h.subjects = append(h.subjects, s)
 	}
@@ -109,8 +139,12 @@ func (h *history) addChange(key string, record namedRecord, entry *logEntry) {
 		nodes = append(nodes, record.Id)
 	case *logv1.VM:
 		nodes = append(nodes, record.Placement.GetNodeId(), record.Migration.GetOther().GetNodeId())
+		position := len(s.entries) - 1
+		if _, isKnown := s.firstOfUID[record.Uid]; !isKnown {
+			s.firstOfUID[record.Uid] = position
+		}
 		for _, hold := range record.Volumes {
-			s.volumes[hold.Volume] = true
+			s.volumes[hold.Volume] = position
 		}
 	case *logv1.ClusterVolume:
 		nodes = append(nodes, record.NodeId)
@@ -131,7 +165,7 @@ func (h *history) addChange(key string, record namedRecord, entry *logEntry) {
 var nameOrUID = regexp.MustCompile(`\w+([-./]\w+)*`)
 
 // subjectsOf returns the records that a failure names, and then the volumes of these VMs, and the VMs of these volumes.
-// Nearly each failure names a node, so nodes count only if there is nothing else.
+// Nearly each failure names a node, so a node counts only if there is nothing else, or if the failure calls it "the node n2".
 func (h *history) subjectsOf(failure string) []*subject {
 	var named []*subject
 	addIf := func(matches func(*subject) bool) {
@@ -143,11 +177,16 @@ func (h *history) subjectsOf(failure string) []*subject {
 	}
 
 	words := nameOrUID.FindAllString(failure, -1)
-	for _, word := range words {
-		addIf(func(s *subject) bool { return !s.isNode && s.aliases[word] })
+	for _, s := range h.subjects {
+		s.skipEarlierVMs(words)
+	}
+
+	for i, word := range words {
+		isCalledNode := i >= 2 && words[i-2] == "the" && words[i-1] == "node"
+		addIf(func(s *subject) bool { return s.isNode == isCalledNode && s.aliases[word] })
 	}
 	for _, other := range named {
-		addIf(func(s *subject) bool { return other.volumes[s.name] || s.volumes[other.name] })
+		addIf(func(s *subject) bool { return other.hasHeld(s) || s.hasHeld(other) })
 	}
 	if len(named) == 0 {
 		for _, word := range words {
@@ -157,9 +196,16 @@ func (h *history) subjectsOf(failure string) []*subject {
 	return named[:min(len(named), maxSubjects)]
 }
 
-// faultsOf returns the latest faults that have hit a machine of the subjects, or all machines, and have lasted until since.
-// Failpoints are far more frequent, so they have a limit of their own.
-func (h *history) faultsOf(subjects []*subject, since int64) []traceLine {
+// A historyLine is an entry, a fault, or a failpoint.
+type historyLine struct {
+	at          int64
+	text        string
+	isFailpoint bool
+}
+
+// faultsOf returns the latest faults and all failpoints that have hit a machine of the subjects, or all machines, and have
+// lasted until since.
+func (h *history) faultsOf(subjects []*subject, since int64) []historyLine {
 	all := slices.Clone(h.faults)
 	for _, step := range h.Faults.Steps {
 		switch step.Fault.(type) {
@@ -173,74 +219,116 @@ func (h *history) faultsOf(subjects []*subject, since int64) []traceLine {
 		return slices.ContainsFunc(subjects, func(s *subject) bool { return s.machines[machine] })
 	}
 
-	var faults, failpoints []traceLine
+	var faults, failpoints []historyLine
 	for _, f := range all {
 		touches := len(f.Nodes) == 0 || slices.ContainsFunc(f.Nodes, isInvolved)
 		switch {
 		case !touches || f.To < since:
 		case f.Failpoint:
-			failpoints = append(failpoints, traceLine{At: f.From, Text: "failpoint " + f.Label})
+			failpoints = append(failpoints, historyLine{at: f.From, text: f.Label, isFailpoint: true})
 		default:
-			faults = append(faults, traceLine{At: f.From, Text: "FAULT " + f.Label})
+			faults = append(faults, historyLine{at: f.From, text: "FAULT " + f.Label})
 		}
 	}
 	slices.SortStableFunc(faults, byTime)
-	return slices.Concat(lastOf(faults, maxShownFaults), lastOf(failpoints, maxFailpoints))
+	return slices.Concat(lastOf(faults, maxShownFaults), failpoints)
 }
 
-func byTime(a, b traceLine) int { return cmp.Compare(a.At, b.At) }
+func byTime(a, b historyLine) int { return cmp.Compare(a.at, b.at) }
 
-func (h *history) write(failure string, out io.Writer) {
+// joinFailpoints returns the lines with one line for each run of failpoints.
+func joinFailpoints(lines []historyLine) (joined []historyLine) {
+	start := 0 // of the current run
+	for i, line := range lines {
+		endsRun := i+1 == len(lines) || !lines[i+1].isFailpoint
+		switch {
+		case !line.isFailpoint:
+			joined = append(joined, line)
+			start = i + 1
+		case endsRun:
+			joined = append(joined, historyLine{at: lines[start].at, text: describeFailpoints(lines[start : i+1])})
+		}
+	}
+	return joined
+}
+
+// describeFailpoints returns one line for a run, in which a repeated failpoint has a count in place of its durations.
+func describeFailpoints(run []historyLine) string {
+	if len(run) == 1 {
+		return "failpoint " + run[0].text
+	}
+
+	var parts []string
+	positions := map[string]int{} // in parts
+	counts := map[string]int{}
+	for _, line := range run {
+		nameAndPlace := strings.Join(strings.Fields(strings.Trim(line.text, "()"))[:2], " ")
+		counts[nameAndPlace]++
+		if counts[nameAndPlace] == 1 {
+			positions[nameAndPlace] = len(parts)
+			parts = append(parts, line.text)
+		} else {
+			parts[positions[nameAndPlace]] = fmt.Sprintf("(%s) x %d", nameAndPlace, counts[nameAndPlace])
+		}
+	}
+	return fmt.Sprintf("failpoints until %s: %s", trace.FormatTime(run[len(run)-1].at), strings.Join(parts, ", "))
+}
+
+// write writes the history of the records that a failure names, and returns their names.
+func (h *history) write(failure string, out io.Writer) (names []string) {
 	subjects := h.subjectsOf(failure)
 	if len(subjects) == 0 {
-		return
+		return nil
 	}
 
 	var titles []string
 	var shown []*logEntry
 	for _, s := range subjects {
 		titles = append(titles, s.title)
-		shown = append(shown, lastOf(s.entries, maxEntries)...)
+		names = append(names, s.name)
+		if s.isNode { // a removal as lost renames a node
+			names = slices.AppendSeq(names, maps.Keys(s.aliases))
+		}
+
+		entries := s.entries[s.first:]
+		shown = append(shown, lastOf(entries, maxEntries)...)
 
 		// The reports of hosts would soon displace the request that has caused them.
-		requests := slices.DeleteFunc(slices.Clone(s.entries), func(e *logEntry) bool { return !e.isRequest })
+		requests := slices.DeleteFunc(slices.Clone(entries), func(e *logEntry) bool { return !e.isRequest })
 		shown = append(shown, lastOf(requests, maxRequests)...)
 	}
 
-	var lines []traceLine
+	var lines []historyLine
 	for _, entry := range h.entries {
 		if slices.Contains(shown, entry) {
-			lines = append(lines, traceLine{At: entry.at, Text: h.describeEntry(entry, subjects)})
+			lines = append(lines, historyLine{at: entry.at, text: h.describeEntry(entry, subjects)})
 		}
 	}
-	lines = append(lines, h.faultsOf(subjects, slices.MinFunc(lines, byTime).At)...)
+	lines = append(lines, h.faultsOf(subjects, slices.MinFunc(lines, byTime).at)...)
+	for _, step := range h.Result().Disasters {
+		lines = append(lines, historyLine{at: int64(step.At), text: "DISASTER: " + step.Text})
+	}
 	slices.SortStableFunc(lines, byTime)
 
-	var machines []string
-	for _, machine := range h.Machines {
-		if machine.ID != 0 {
-			machines = append(machines, fmt.Sprintf("%s is node %d", machine.Name, machine.ID))
-		}
-	}
-
-	fmt.Fprintf(out, "\nthe latest changes of %s, and the faults and failpoints of their machines (%s).\n",
-		strings.Join(titles, ", "), strings.Join(machines, ", "))
+	fmt.Fprintf(out, "the latest changes of %s, and the faults and failpoints of their machines.\n", strings.Join(titles, ", "))
 	fmt.Fprintln(out, "Each log entry has its command, and below it the fields that it has set or cleared (-). Of older entries, only requests are shown:")
-	for _, line := range lines {
-		fmt.Fprintf(out, "%14s %s\n", trace.FormatTime(line.At), line.Text)
+	for _, line := range joinFailpoints(lines) {
+		fmt.Fprintf(out, "%14s %s\n", trace.FormatTime(line.at), trace.NameNodes(line.text, h.MachineName))
 	}
+	fmt.Fprintln(out)
+	return names
 }
 
 // describeEntry returns the lines for an entry: its command, its changes of the subjects, and then its other effects.
 // Those often have the cause, as when the deletion of one VM changes the volume of another.
 func (h *history) describeEntry(entry *logEntry, subjects []*subject) string {
-	lines := []string{shorten(entry.title, maxLineLength)}
+	lines := []string{shorten(dropNoise(entry.title, subjects), maxTitleLength)}
 	var context []string
 	for _, change := range entry.changes {
 		changed := h.byKey[change.key]
 		switch {
 		case slices.Contains(subjects, changed):
-			lines = append(lines, shorten(change.String(), maxLineLength))
+			lines = append(lines, shorten(dropNoise(change.String(), subjects), maxLineLength))
 		case !changed.isNode: // most entries change the sums of a host
 			context = append(context, "also "+change.String())
 		}
@@ -260,13 +348,4 @@ func (h *history) describeEntry(entry *logEntry, subjects []*subject) string {
 
 	const indent = "                   " // beyond the column of the times
 	return strings.Join(lines, "\n"+indent)
-}
-
-// shorten cuts the middle out of a long line, because the end has the last write, such as a deletion.
-func shorten(line string, length int) string {
-	if len(line) <= length {
-		return line
-	}
-	tail := length / 4
-	return strings.ToValidUTF8(line[:length-tail]+" ... "+line[len(line)-tail:], "")
 }

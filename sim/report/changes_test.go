@@ -39,7 +39,7 @@ func TestHistoryHasOnlyTheRecordsAndFaultsOfItsFailure(t *testing.T) {
 	}
 
 	expectParts(t, out.String(), map[string]bool{
-		"vm1: deleted": true, "delete_vm": true, "FAULT (Pause": true, "failpoint (RemoveFails": true,
+		"vm1: deleted": true, "delete_vm": true, "FAULT (Pause": true, "(RemoveFails n": true, ") x ": true,
 		"vm10": false, "WallJump": false,
 	})
 }
@@ -80,6 +80,29 @@ func TestHistoryShowsWhyVolumeWasDeleted(t *testing.T) {
 		"n2 is deleting":                 true,
 		`\x`:                             false,
 	})
+}
+
+func TestHistoryOfUIDLeavesOutEarlierVM(t *testing.T) {
+	s := sim.New(sim.Config{})
+	s.Close()
+	s.World = world.New(s.Config) // without checkers, which would reject these entries
+	defer s.World.Close()
+	h := newHistory(s)
+
+	commit(s.World, 1, &logv1.Command{}, cluster.Change{Key: "web", Record: &logv1.VM{Name: "web", Uid: "1-1"}})
+	commit(s.World, 2, &logv1.Command{}, cluster.Change{Key: "web"})
+	commit(s.World, 3, &logv1.Command{}, cluster.Change{Key: "web", Record: &logv1.VM{Name: "web", Uid: "1-3"}})
+	commit(s.World, 4, &logv1.Command{}, cluster.Change{Key: "n2", Record: &logv1.Node{Name: "n2", Id: 4}})
+
+	for failure, parts := range map[string]map[string]bool{
+		"web is wrong on n2":          {"entry 1": true, "entry 3": true, "entry 4": false},
+		"1-3 is wrong on n2":          {"entry 1": false, "entry 2": false, "entry 3": true},
+		"web is wrong on the node n2": {"entry 3": true, "entry 4": true},
+	} {
+		var out strings.Builder
+		h.write(failure, &out)
+		expectParts(t, out.String(), parts)
+	}
 }
 
 // commit emits the events of a log entry.

@@ -25,9 +25,9 @@ func Follow(w *world.World, names *regexp.Regexp, out io.Writer) {
 			return
 		}
 
-		fmt.Fprintf(out, "%12s      %s\n", trace.FormatTime(entry.at), entry.title)
+		fmt.Fprintf(out, "%12s      %s\n", trace.FormatTime(entry.at), trace.NameNodes(entry.title, w.MachineName))
 		for _, change := range changes {
-			fmt.Fprintf(out, "%12s        %s\n", "", change)
+			fmt.Fprintf(out, "%12s        %s\n", "", trace.NameNodes(change.String(), w.MachineName))
 		}
 	})
 }
@@ -167,16 +167,18 @@ var (
 	// reportCounters matches the long numbers that each report of a host repeats.
 	reportCounters = regexp.MustCompile(` +(boot_id:"[^"]*"|sequence:\d+)`)
 	quotedValue    = regexp.MustCompile(`"([^"\\]|\\.)*"`)
+	// digest matches a SHA-256. The group is enough to tell two apart.
+	digest = regexp.MustCompile(`\b([0-9a-f]{8})[0-9a-f]{56}\b`)
 )
 
-// readable returns printed fields with sentences in place of markers, and without binary values, such as keys.
+// readable returns printed fields with sentences in place of markers, with short digests, and without binary values, such as keys.
 func readable(fields string) string {
 	return quotedValue.ReplaceAllStringFunc(fields, func(value string) string {
 		value = trace.ExpandMarkers(value)
 		if strings.Contains(value, `\x`) {
 			return "(bytes)"
 		}
-		return value
+		return digest.ReplaceAllString(value, "$1...")
 	})
 }
 

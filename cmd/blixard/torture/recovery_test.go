@@ -191,9 +191,17 @@ func (m *tortureMachine) inventory() (entries []string) {
 		entries = append(entries, "process "+p.program())
 	}
 	for _, path := range listTree(m.DataDir) {
-		if !m.isKeptForADay(path) {
-			entries = append(entries, "data "+path)
+		if m.isKeptForADay(path) {
+			continue
 		}
+
+		// The name of a root is only a number, and the machine's disk is gone after the run.
+		entry := "data " + path
+		if filepath.Base(path) == "root.json" {
+			record, _ := os.ReadFile(filepath.Join(m.DataDir, path)) // it may have been removed since
+			entry += " " + string(record)
+		}
+		entries = append(entries, entry)
 	}
 	for _, path := range listTree(m.RunDir) {
 		entries = append(entries, "run "+hostDir.ReplaceAllString(path, "HOST"))
@@ -211,8 +219,8 @@ func (m *tortureMachine) inventory() (entries []string) {
 
 var nixRootFile = regexp.MustCompile(`^(nix/roots/[0-9]+)(/(root|root\.json|closure))?$`)
 
-// isKeptForADay reports whether a path of the data directory belongs to the GC root of a derivation that a client has
-// sent or a host has evaluated. No VM holds such a root, and it expires by itself (docs/spec/nix.md).
+// isKeptForADay reports whether a path of the data directory belongs to the GC root of a derivation, or of a system
+// that the restore of a backup has written. No VM holds such a root, and it expires by itself (docs/spec/nix.md).
 func (m *tortureMachine) isKeptForADay(path string) bool {
 	match := nixRootFile.FindStringSubmatch(path)
 	if match == nil {
@@ -220,7 +228,6 @@ func (m *tortureMachine) isKeptForADay(path string) bool {
 	}
 
 	var root struct {
-		Path      string
 		UIDs      []string
 		KeptUntil time.Time
 	}
@@ -230,7 +237,7 @@ func (m *tortureMachine) isKeptForADay(path string) bool {
 	}
 	left := time.Until(root.KeptUntil)
 	expiresInTime := left > 0 && left <= 24*time.Hour
-	return strings.HasSuffix(root.Path, ".drv") && len(root.UIDs) == 0 && expiresInTime
+	return len(root.UIDs) == 0 && expiresInTime
 }
 
 // listTree returns the relative paths of all that is below a directory.

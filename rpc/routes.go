@@ -50,7 +50,7 @@ func refusePanics(log *slog.Logger) connect.HandlerOption {
 			cause = bug.Cause
 		}
 
-		log.Error("a request has panicked", "procedure", spec.Procedure, "cause", cause, "stack", string(debug.Stack()))
+		log.Error("a bug in Blixard has ended a request", "procedure", spec.Procedure, "cause", cause, "stack", string(debug.Stack()))
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INTERNAL, "", "a bug in Blixard has ended this request: "+cause, "report the bug with this message")
 	})
 }

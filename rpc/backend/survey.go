@@ -105,7 +105,7 @@ func (s *Survey) run(view *cluster.State, rest time.Duration) {
 	// The survey places VMs on forks. A bug there must not end each server that is asked for its metrics.
 	bug := cluster.Catch("survey", func() { result.Summary = rehearse.Survey(view) })
 	if bug != nil {
-		slog.Error("the forecast of lost hosts has failed because of a bug", "cause", bug.Cause)
+		slog.Error("a bug in Blixard has prevented the forecast of lost hosts", "cause", bug.Cause)
 		result = nil
 	}
 

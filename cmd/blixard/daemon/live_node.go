@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/loop"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
@@ -136,10 +137,21 @@ func (d *daemon) openNode(id core.Identity, image core.DiskContents) (*core.Node
 	return node, nil
 }
 
+// logBugs logs the bugs in decisions that some entries have recorded. Their alert ends with the leader, and their events expire.
+func logBugs(log *slog.Logger, applied []cluster.Change) {
+	for _, change := range applied {
+		if bug, ok := change.Record.(*logv1.Bug); ok {
+			// The log may be on a disk that hangs, and the loop must renew the leases.
+			go log.Error("a bug in Blixard has discarded a decision", "task", bug.Task, "vm", bug.Vm, "volume", bug.Volume, "cause", bug.Cause)
+		}
+	}
+}
+
 // startLoop sets the callbacks of a node's loop, and starts the loop and its ticks. ctx ends when the node stops.
 func (d *daemon) startLoop(ctx context.Context, live *liveNode, id core.Identity) {
 	live.loop.OnStep = func(_ core.Input, out core.Output) {
 		d.metrics.observeStep(out)
+		logBugs(d.log, out.Applied)
 		if out.Network != nil {
 			live.host.ApplyNetworkTable(out.Network)
 		}

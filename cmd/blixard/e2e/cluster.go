@@ -34,6 +34,8 @@ type Cluster struct {
 	programs string // the directory of blixard; empty: bin
 	// commandLimit ends a command that has ignored its timeout (default: bootTimeout).
 	commandLimit time.Duration
+	// hasPlantedBug is set if the daemons are expected to log a bug.
+	hasPlantedBug bool
 }
 
 // options configure a test cluster.
@@ -138,6 +140,9 @@ func (c *Cluster) tearDown() {
 	}
 	c.checkNeverTwo()
 	for _, n := range c.nodes {
+		if bugs := n.LoggedBugs(); len(bugs) > 0 && !c.hasPlantedBug {
+			c.t.Errorf("%s has logged a bug: %s", n.Name, bugs[0])
+		}
 		if c.t.Failed() {
 			c.t.Logf("--- the end of %s's log\n%s", n.Name, n.LogTail(6000))
 		}

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -117,10 +118,18 @@ func TestFaultyBuild(t *testing.T) {
 
 	t.Run("a panic refuses one create", func(t *testing.T) {
 		c := startCluster(t, 3, allFaulty)
+		c.hasPlantedBug = true
 		web := c.createOnNode(1, "web")
 
 		t.Log(c.Fails(failure.ExitError, []string{"a bug in Blixard", "planted (cluster/placement.go:"}, c.createWitness("bad")...))
 		t.Log(c.AwaitOutput("DecisionFailed", "alert", "list"))
+
+		c.Eventually(time.Minute, "a server logs the bug", func() error {
+			if bugs := c.nodes[0].LoggedBugs(); len(bugs) == 0 {
+				return errors.New("its log has none")
+			}
+			return nil
+		})
 
 		// Each server replays its log.
 		for _, n := range c.nodes {
@@ -134,6 +143,7 @@ func TestFaultyBuild(t *testing.T) {
 
 	t.Run("a VM fails over beside one whose placement panics", func(t *testing.T) {
 		c := startCluster(t, 3, allFaulty, shortLease)
+		c.hasPlantedBug = true
 		lost := c.Node(c.otherIndex(c.Leader()))
 		web := c.createOnNode(c.indexOf(lost), "web")
 

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -156,4 +158,14 @@ func (n *Node) PIDOf(vm *logv1.VM) int {
 		n.t.Fatalf("VM %s does not run on %s", vm.GetName(), n.Name)
 	}
 	return s.VM.PID
+}
+
+// LoggedBugs returns the lines of the log about a panic or a violated assertion that the daemon has survived.
+func (n *Node) LoggedBugs() (lines []string) {
+	for line := range strings.Lines(n.LogTail(math.MaxInt32)) {
+		if strings.Contains(line, "a bug in Blixard has") {
+			lines = append(lines, strings.TrimSpace(line))
+		}
+	}
+	return lines
 }

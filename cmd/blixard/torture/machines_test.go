@@ -192,10 +192,13 @@ func (m *tortureMachine) saveHelperLogs() {
 // crashLine also matches in the output of an ended router, which the daemon logs as a quoted string.
 var crashLine = regexp.MustCompile(`(?m)(^|log="|\\n)(panic|fatal error): .*`)
 
-// crashes returns the panics in the machine's log. The restart of the program would hide them.
+// crashes returns the panics and violated assertions in the machine's log. A restart or a retry would hide them.
 func (m *tortureMachine) crashes() (crashes []string) {
 	for _, line := range crashLine.FindAll(orPanic(os.ReadFile(m.LogFile)), -1) {
 		crashes = append(crashes, fmt.Sprintf("a program on %s has crashed: %s", m.Name, line))
+	}
+	for _, line := range m.LoggedBugs() {
+		crashes = append(crashes, fmt.Sprintf("the daemon of %s has survived a bug: %s", m.Name, line))
 	}
 	return crashes
 }

@@ -104,6 +104,7 @@ func TestCopyOfFailedMoveIsDisposableOnlyWhileItsSourceResponds(t *testing.T) {
 	}{
 		"the target fails":   {func(s *scene) { s.reportStep(s.VM("web"), false, broken) }, true},
 		"the source is lost": {func(s *scene) { s.suspect("ant", true); s.fence("ant", epochFenced) }, false},
+		"the source is fenced without having been suspect": {func(s *scene) { s.fence("ant", epochFenced) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := movingVolumeScene(t, "data")

@@ -229,6 +229,6 @@ func (ck *scrubsChecker) checkCause(w *env, e world.VolumeDeleted) {
 		return
 	}
 	if isCalledVerified && !scrubbed.hasRetiredWithVerification {
-		w.FailRun(keepsInTrash, "%s deletes its mirror of %s as verified, which it was not", e.Machine.Name, e.Volume.Name)
+		w.FailRun(KeepsInTrash, "%s deletes its mirror of %s as verified, which it was not", e.Machine.Name, e.Volume.Name)
 	}
 }

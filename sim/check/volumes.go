@@ -392,8 +392,8 @@ func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.
 	}
 }
 
-// keepsInTrash is the promise about the cause and the period of a deletion.
-const keepsInTrash = "a deleted disk stays in the trash as long as its true cause requires"
+// KeepsInTrash is the promise about the cause and the period of a deletion.
+const KeepsInTrash = "a deleted disk stays in the trash as long as its true cause requires"
 
 // checkDeletionBegins checks the instruction with which the newest entry deletes a volume.
 func (ck *volumesChecker) checkDeletionBegins(w *env, volume *logv1.ClusterVolume) {
@@ -408,14 +408,14 @@ func (ck *volumesChecker) checkDeletionBegins(w *env, volume *logv1.ClusterVolum
 		periodMs = settings.GetTrashRequestedMs()
 	}
 	if deletion.KeepMs != periodMs {
-		w.FailRun(keepsInTrash, "index %d: volume %s is deleted as %s for %d ms, and the setting has %d",
+		w.FailRun(KeepsInTrash, "index %d: volume %s is deleted as %s for %d ms, and the setting has %d",
 			w.Newest.Index, volume.Name, deletion.Cause, deletion.KeepMs, periodMs)
 	}
 
 	isScratch := volume.Ephemeral || deletion.Cause == logv1.DeletionCause_DELETION_CAUSE_TEMPORARY
 	mayHaveBeenKept := !isScratch || ck.predatesRestore[volume.Uid]
 	if deletion.Disposable && mayHaveBeenKept {
-		w.FailRun(keepsInTrash, "index %d: volume %s is deleted as %s, and is not disposable", w.Newest.Index, volume.Name, deletion.Cause)
+		w.FailRun(KeepsInTrash, "index %d: volume %s is deleted as %s, and is not disposable", w.Newest.Index, volume.Name, deletion.Cause)
 	}
 }
 
@@ -440,6 +440,6 @@ func (ck *volumesChecker) checkTrashed(w *env, e world.VolumeDeleted) {
 
 	hasPeriod := e.Deletion.GetKeepMs() > 0 || cause == logv1.DeletionCause_DELETION_CAUSE_PURGED
 	if !isTrue || !hasPeriod {
-		w.FailRun(keepsInTrash, "%s deletes volume %s (%s) as %s, for %d ms", e.Machine.Name, file.Name, file.UID, cause, e.Deletion.GetKeepMs())
+		w.FailRun(KeepsInTrash, "%s deletes volume %s (%s) as %s, for %d ms", e.Machine.Name, file.Name, file.UID, cause, e.Deletion.GetKeepMs())
 	}
 }

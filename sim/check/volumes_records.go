@@ -20,6 +20,7 @@ import (
 //   - An own disk gets another volume only if its owner has named it, or if it is ephemeral and its owner has chosen replace.
 //   - No change of a spec removes or shrinks a disk.
 //   - The own disks of a VM are deleted with it, unless its user keeps them.
+//   - A copy of a persistent volume is disposable only if it was never complete, or if the source of its move responds.
 //   - A VM with on_host_loss wait loses its host only if an operator removes that host as lost. The VM then stays stopped.
 
 func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.Command) {
@@ -62,6 +63,7 @@ func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.
 // onVolumeChange checks the record under the name of an existing volume after the newest entry. That record may be nil.
 func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
 	checkStaysPersistent(w, old, volume)
+	ck.checkDisposableCopies(w, old, volume)
 
 	if volume.GetOwner() != "" && isLostVolume(volume) {
 		ck.lostCopyID[volume.Uid] = volume.CopyId
@@ -79,6 +81,48 @@ func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolum
 	if hasEnded || volume.NodeId != old.NodeId {
 		ck.checkHolders(w, &w.Newest, old)
 	}
+}
+
+// checkDisposableCopies checks the copies that the newest entry marks as disposable. Such a copy is purged first, and
+// that of a failed move skips the trash. volume may be nil.
+func (ck *volumesChecker) checkDisposableCopies(w *env, old, volume *logv1.ClusterVolume) {
+	isScratch := (old.Ephemeral || volume.GetEphemeral()) && !ck.predatesRestore[old.Uid]
+	if volume.GetUid() != old.Uid || isScratch || volume.GetDeleting().GetDisposable() { // checkDeletionBegins has the last case
+		return
+	}
+
+	for _, before := range old.Copies {
+		isNowDisposable := func(c *logv1.VolumeCopy) bool {
+			return c.NodeId == before.NodeId && c.CopyId == before.CopyId && isDisposable(c)
+		}
+		if isDisposable(before) || !slices.ContainsFunc(volume.Copies, isNowDisposable) {
+			continue
+		}
+
+		if why := whyCopyMatters(w, old, before); why != "" {
+			w.FailRun(KeepsInTrash, "index %d: the copy of volume %s on node %d is deleted as disposable, although %s",
+				w.Newest.Index, old.Name, before.NodeId, why)
+		}
+	}
+}
+
+func isDisposable(c *logv1.VolumeCopy) bool { return c.GetRemoving().GetDeletion().GetDisposable() }
+
+// whyCopyMatters returns why a copy of a persistent volume may be needed, or "". Both records predate the newest entry.
+func whyCopyMatters(w *env, volume *logv1.ClusterVolume, c *logv1.VolumeCopy) string {
+	if !c.IsArriving() {
+		if mirror := c.GetMirror(); mirror == nil || mirror.JoinedRevision != 0 {
+			return "it has been complete"
+		}
+		return ""
+	}
+
+	// A fence also ends the epoch of a host whose lease has lapsed while its heartbeats arrive.
+	hadOnlyLapsed := w.before.Node(volume.NodeId).GetHost().GetLapsed()
+	if !hadOnlyLapsed && !record.Responds(w.Newest.Nodes[volume.NodeId]) {
+		return "the source of its move does not respond"
+	}
+	return ""
 }
 
 // isLostVolume reports whether a volume, which may be nil, is shown as lost.

@@ -396,6 +396,10 @@ var checkerBugs = []Mutant{
 		Caught: []string{check.KeepsKind},
 	},
 	{Name: "DiskStaysEphemeral", What: "a disk stays ephemeral although its VM now keeps its data", Caught: []string{check.KeepsKind}},
+	{
+		Name: "AbortedCopySkipsTrash", What: "the copy of a failed move skips the trash although its source does not respond",
+		Caught: []string{check.KeepsInTrash}, Harder: inProfile("migrating"),
+	},
 	// votes
 	{
 		Name: "DemotedServerIsPromoted", What: "a server gets its vote back although a user has demoted it",

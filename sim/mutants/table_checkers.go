@@ -4,6 +4,7 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/check/refusals"
+	"github.com/blixard/blixard/sim/client/deployer"
 )
 
 // checkerBugs show that each checker can fail. The checkers that instanceBugs and writeBugs test have none here.
@@ -283,6 +284,10 @@ var checkerBugs = []Mutant{
 	},
 	// rollouts
 	{Name: "AllReplicasAtOnce", What: "an update restarts all replicas together", Caught: []string{check.OneAtATime}, Story: releaseVersions},
+	{
+		Name: "RecoveryDeletesWriter", What: "the recovery of a failed deploy deletes an added replica that has data",
+		Caught: []string{deployer.InOrder}, Harder: inProfile("deploys"),
+	},
 	// roots
 	{Name: "SnapshotUnrooted", What: "the runner of a snapshot is no GC root", Caught: []string{check.SnapshotKeepsRunner}, Story: revertFlake},
 	{

@@ -133,10 +133,13 @@ func (u *randomUser) drawDeploy() *Deploy {
 	other.Sharing = DrawSharing(r, u.workload)
 
 	isFirst := u.source.Replicas == 0
-	switch draw := r.IntN(4); {
+	switch draw := r.IntN(5); {
 	case isFirst, draw == 0:
 		u.source = other
 	case draw == 1: // the user repeats the command
+	case draw == 2:
+		u.source = u.lastGoodSource(u.source).scaledAndBroken(r)
+		u.source.Update = other.Update
 	default:
 		u.source = u.lastGoodSource(other).edited(r, other)
 		u.source.Sharing = other.Sharing

@@ -210,6 +210,18 @@ func (s Source) edited(r *rand.Rand, other Source) Source {
 	return s
 }
 
+// scaledAndBroken returns the source with more replicas, and with the broken version of one service. So the recovery of
+// its deploy finds updated and added VMs, with and without data.
+func (s Source) scaledAndBroken(r *rand.Rand) Source {
+	s.Replicas = min(s.Replicas+1, 3)
+	s.Caches = min(s.Caches+1, 2)
+	s.Skipped = ""
+
+	version := chance.Pick(r, &s.Web, &s.Nix, &s.Cache, &s.Cache)
+	*version = BrokenVersion
+	return s
+}
+
 // entangle adds what Source.Entangled describes.
 func (s Source) entangle(project *rollout.Project, db, web *rollout.Service) {
 	shared := &blixardv1.SecretMount{Secret: "shared"}

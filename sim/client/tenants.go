@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -60,6 +61,8 @@ func (c *client) drawTenantOp() proto.Message {
 		return c.drawClaimOp(name)
 	case !vm.Run && draw < 12:
 		return &logv1.PowerOp{Name: name, Run: true, NewDisks: c.missingDisks(vm)}
+	case record.HasEnded(vm) && vm.SpecGeneration > 1 && draw >= 14: // the tenant suspects the last update
+		return &logv1.RollbackVMOp{Name: name, Restart: r.IntN(2) == 0, SpecGeneration: r.Uint32N(vm.SpecGeneration)}
 	case draw < 1:
 		return &logv1.DeleteVMOp{Name: name}
 	case draw < 2:
@@ -169,6 +172,9 @@ func (c *client) redrawRestartPolicy(spec *blixardv1.VMSpec) {
 	if spec.RestartPolicy == onFailure {
 		spec.MaxRestarts = c.choice.Uint32N(3)
 	}
+
+	// A temporary VM becomes permanent with its next policy, so its history has a spec that would delete it.
+	spec.DeleteAfterEnd = !spec.DeleteAfterEnd && c.choice.IntN(3) == 0
 }
 
 // redrawSystem draws one of three versions of a NixOS system.

@@ -277,6 +277,10 @@ var checkerBugs = []Mutant{
 		Name: "EachHostKeyRefused", What: "each SSH host key is refused as invalid",
 		Caught: []string{check.SometimesAccepted}, Harder: briefExploring, NeverAccepted: "set_host_key",
 	},
+	{
+		Name: "RollbackDeletesFinished", What: "a rollback makes a VM temporary after its guest has finished",
+		Caught: []string{refusals.Refused, check.AnswersTrials}, Harder: inProfile("restarts"),
+	},
 	// requests
 	{
 		Name: "FloorIsRevision", What: "forgetting an answer raises the floor to the revision of its request, not to its index",

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -64,6 +65,7 @@ func stagesOfVM(vm *logv1.VM) (s stages) {
 	s.addIf(phase == logv1.Phase_PHASE_BUILDING, "a VM is built")
 	s.addIf(phase == logv1.Phase_PHASE_STARTING, "a VM starts")
 	s.addIf(phase == logv1.Phase_PHASE_FAILED, "a VM has failed")
+	s.addIf(record.HasFinished(vm), "a VM has finished")
 	s.addIf(vm.Paused, "a VM is paused")
 	s.addIf(vm.Restore != nil && !vm.Restore.Clone, "a VM returns to a snapshot")
 	s.addIf(vm.Restore.GetClone(), "a clone is populated")

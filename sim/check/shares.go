@@ -79,7 +79,17 @@ func (ck *sharesChecker) recordStart(w *env, g *world.Guest) {
 			if ck.startedWith[vm.Uid][dir] == nil {
 				ck.startedWith[vm.Uid][dir] = g.Machine
 			}
+			checkCannotCreate(w, vm, dir, ck.startedWith[vm.Uid][dir], g.Machine)
 		}
+	}
+}
+
+// checkCannotCreate checks that a VM's record forbids its present machine to create a directory from its first one.
+// A shared path is no protection, because the machine may withdraw it before the next start. Few seeds have that order.
+func checkCannotCreate(w *env, vm *logv1.VM, dir string, first, present *world.Machine) {
+	if first.ID != present.ID && !slices.Contains(vm.ExistingPaths, dir) {
+		w.FailRun(CreatesNoUsedShare, "%s has used %s on %s, and starts on %s without that among its existing paths",
+			vm.Name, dir, first.Name, present.Name)
 	}
 }
 

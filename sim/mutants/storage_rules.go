@@ -15,7 +15,7 @@ import (
 // A user tries to move VMs to each host. All hosts have declared the first directory, two the second, and none the third.
 func moveWithShares(s *sim.Story) {
 	s.UploadImage()
-	for i, source := range []string{"/srv/0", "/srv/1", "/srv/2"} {
+	for i, source := range []string{"/srv/2", "/srv/1", "/srv/0"} {
 		name := fmt.Sprint("vm", i)
 		spec := sim.OpenVM()
 		spec.Shares = []*blixardv1.Share{{Tag: "data", Source: source, ReadOnly: true}}
@@ -27,7 +27,7 @@ func moveWithShares(s *sim.Story) {
 			s.Wait(30 * time.Second)
 
 			_, host := s.AwaitRunning(name)
-			isSharedByAll := i == 0
+			isSharedByAll := source == "/srv/0"
 			if isSharedByAll && host != m {
 				s.Fail(storyContinues, "%s has not moved to %s", name, m.Name)
 			}

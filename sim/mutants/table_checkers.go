@@ -323,6 +323,10 @@ var checkerBugs = []Mutant{
 		Name: "LostShareIsCreated", What: "a VM starts with an empty directory after the removal of its host",
 		Caught: []string{check.CreatesNoUsedShare}, Story: restartWithoutShare, Config: earlyFence,
 	},
+	{
+		Name: "MovedVMForgetsShares", What: "a VM changes its host, and its shares are not recorded as existing",
+		Caught: []string{check.CreatesNoUsedShare}, Harder: inProfile("copies"),
+	},
 	// shims
 	{Name: "RebindToAnyPage", What: "a shim moves its timer to the lease page of another host", Caught: []string{check.ShimRules}},
 	// shutdowns

@@ -291,6 +291,21 @@ func TestBugInRetirementKeepsFailovers(t *testing.T) {
 	wantEqual(t, s.NodeByName("ant-lost") == nil, true)
 }
 
+func TestLostHostIsRetiredAfterDeletionOfVMWhoseReleaseIsSetAside(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("web", statelessSpec())
+	s.addHost("bee")
+	s.observe("web")
+	s.loseHost("ant")
+	s.setAside(task{kind: ReleaseTask, vm: "web"})
+	s.decide(nil, s.shortFenceOf("ant-lost"))
+
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.decide(nil, &logv1.PlaceOp{Replan: true})
+	wantEqual(t, s.VM("web") == nil, true)
+	wantEqual(t, s.NodeByName("ant-lost") == nil, true)
+}
+
 // setAside records a bug for a task.
 func (s *scene) setAside(t task) {
 	s.known.tampered = true

@@ -184,7 +184,8 @@ func (tx *tx) retryTasks() {
 		if vm := tx.VM(t.vm); vm != nil {
 			tx.runTask(t, func() { tx.retryVMTask(t.kind, vm) })
 		}
-		if t.kind == RetirementTask {
+		// A user may have deleted the last VM of a lost host while its release was set aside.
+		if t.kind == RetirementTask || t.kind == ReleaseTask {
 			tx.retireLostHosts()
 		}
 		if volume := tx.Volume(t.volume); volume != nil && t.kind == ReportTask {
@@ -238,7 +239,7 @@ func (tx *tx) retryRelease(vm *logv1.VM, node *logv1.Node) {
 	tx.touchCopiesOn(node.Id)
 }
 
-// retireLostHosts retires the lost hosts whose last VM was released while that task was set aside.
+// retireLostHosts retires the lost hosts whose last VM was released while a task was set aside.
 func (tx *tx) retireLostHosts() {
 	for _, node := range slices.Collect(tx.Nodes) {
 		if node.Lost && node.Host != nil && node.Host.Instances == 0 {

@@ -207,7 +207,7 @@ func rollingUpgrades(c *Config) {
 func faultyBuilds(seed uint64) Config {
 	r := chance.Stream(seed, "deciding")
 	c := plainWorld(seed)
-	chance.Pick(r, fences, drains, Copies)(&c)
+	chance.Pick(r, fences, drains, Copies, bareGrants)(&c)
 	c.Servers = chance.Pick(r, 1, 3, 3)
 	c.Hosts = 4 - c.Servers
 
@@ -218,6 +218,22 @@ func faultyBuilds(seed uint64) Config {
 	mix.Weights["Crash"] += 3
 	mix.Weights["PowerLoss"] += 3
 	return c
+}
+
+// bareGrants cuts off hosts that have long got only their leases. Faults are rare and leases are short, because a
+// fence needs another host that has responded for a while.
+func bareGrants(c *Config) {
+	c.useTenants("policy")
+	setLease(c.Settings, record.DefaultLeaseMs)
+	c.setDefaults()
+
+	mix := c.Mix
+	mix.GrantPanics = 0.02 // VMs start only between the panics
+	mix.Safety = 3 * time.Minute
+	mix.Think = 2 * time.Second
+	mix.Every = 20 * time.Second
+	mix.Longest = 30 * time.Second
+	mix.Weights = map[string]int{"Isolate": 10}
 }
 
 // failingShims crashes a shim once at each of its crash points, while short outages freeze and thaw the guests.

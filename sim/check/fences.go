@@ -16,6 +16,9 @@ import (
 // FencedForReason is the promise that time alone ends no epoch.
 const FencedForReason = "a fence has a reason"
 
+// FenceOutlastsLease is the promise that a fence releases a VM only after its lease and the time of a kill.
+const FenceOutlastsLease = "a fence outlasts the lease"
+
 // ReturnGrace is how long a host that has returned is no reason for the fence of another one (docs/spec/leases.md).
 const ReturnGrace = 30 * time.Second
 
@@ -24,6 +27,8 @@ const ReturnGrace = 30 * time.Second
 // copy that is overdue. The convergence checks that whatever waits gets its fence.
 //
 // The leader decides some time before its entry is applied, so any reason since the last Grant counts.
+//
+// The checker also checks that a fence waits for the leases that the host has, whatever the leader has recorded of them.
 type fencesChecker struct {
 	silent  map[uint64]*silentHost // by node id: the active hosts that are suspect, or were since their last Grant
 	returns map[uint64]hostReturn  // by node id: the last one
@@ -116,6 +121,7 @@ func (ck *fencesChecker) followHost(w *env, old, node *logv1.Node) {
 		delete(ck.silent, node.Id)
 		ck.returns[node.Id] = hostReturn{latest.Index, latest.Meta.LoggedTime}
 	case hasActiveEpoch(old) && host.EpochState == logv1.EpochState_EPOCH_STATE_FENCED:
+		ck.checkWait(w, old)
 		ck.checkFence(w, old)
 	case was.Suspect && !host.Suspect:
 		ck.returns[node.Id] = hostReturn{latest.Index, latest.Meta.LoggedTime}
@@ -134,6 +140,29 @@ func (ck *fencesChecker) silentSince(w *env, node *logv1.Node) uint64 {
 	onFastestClock := uint64(silence + silence/1e6*int64(w.Settings.DriftPpm))
 	now := w.Newest.Meta.LoggedTime
 	return now - min(now, onFastestClock)
+}
+
+// checkWait compares the fence in the newest entry with the last lease that the host has really got. An early fence seldom
+// finds a guest that still executes, because most guests stop at once. node is the record before the fence.
+func (ck *fencesChecker) checkWait(w *env, node *logv1.Node) {
+	renewedAt, hasRenewed := ck.renewedAt[node.Id]
+	if !hasRenewed || node.Host.Shutdown.GetComplete() {
+		return
+	}
+
+	latest := &w.Newest
+	waited := time.Duration(w.Now - renewedAt)
+	for _, change := range latest.ChangedVMs {
+		placed := change.Old.GetPlacement()
+		if placed.GetNodeId() != node.Id || placed.Lease != logv1.LeaseClass_LEASE_CLASS_SHORT {
+			continue
+		}
+
+		if least := time.Duration(placed.LeaseMs+latest.Meta.Settings.KillMs) * time.Millisecond; waited < least {
+			w.FailRun(FenceOutlastsLease, "index %d: %s is fenced %v after its last renewal, and %s may execute for %v",
+				latest.Index, node.Name, waited, change.Name, least)
+		}
+	}
 }
 
 // checkFence checks the fence in the newest entry. node is the record before it.

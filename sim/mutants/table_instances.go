@@ -36,6 +36,10 @@ var instanceBugs = []Mutant{
 		Caught: []string{twoInstances, placed}, Story: grantWhileFencing, Config: oneMoreHost,
 	},
 	{
+		Name: "BareGrantKeepsWindow", What: "a Grant that has only the leases, because of a panic, does not restart the window",
+		Caught: []string{check.FenceOutlastsLease, placed, twoInstances}, Harder: inProfile("deciding"),
+	},
+	{
 		Name: "FenceBeforeWindow", What: "a fence counts however long its proposer has waited",
 		Caught: []string{twoInstances, placed}, Story: hastyFence,
 	},
@@ -49,11 +53,11 @@ var instanceBugs = []Mutant{
 	},
 	{
 		Name: "DriftForgotten", What: "the window is too short for clocks that differ",
-		Caught: []string{twoInstances, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
+		Caught: []string{check.FenceOutlastsLease, twoInstances, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "KillTimeForgotten", What: "the window leaves no time for what was killed to die",
-		Caught: []string{twoInstances, placed}, Story: slowKills, Config: oneServerSlowDeaths,
+		Caught: []string{check.FenceOutlastsLease, twoInstances, placed}, Story: slowKills, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "ShorterAtOnce", What: "a shorter lease takes effect before its host has received it",

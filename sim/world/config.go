@@ -101,6 +101,8 @@ type Rates struct {
 
 	// DecisionPanics is for each write of a decision, and for each Grant. It also gives each server another scheduler: see decisions.go.
 	DecisionPanics float64
+	// GrantPanics, if set, replaces DecisionPanics for Grants, and each such panic recurs for longer than a lease.
+	GrantPanics float64
 
 	// Points has the enabled crash points; false means for one crash only. CrashGap is the mean time
 	// between two crashes of a machine at busy points.

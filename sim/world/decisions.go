@@ -2,6 +2,7 @@ package world
 
 import (
 	"slices"
+	"time"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -21,12 +22,13 @@ type Decided struct {
 // drawVariant returns how the next daemon of a machine decides. With Rates.DecisionPanics, each server runs a faulty build of its own.
 func (m *Machine) drawVariant() *cluster.Variant {
 	w := m.w
+	var grantsPanicUntil int64
 	variant := &cluster.Variant{
 		AfterInstall: func(decision *logv1.Decision, decided, installed *cluster.State) {
 			Emit(w, Decided{Decision: decision, Decided: decided, Installed: installed})
 		},
 		BeforeWrite: func(string) { m.maybePanic() }, // the earlier writes of the decision stay on its fork
-		BeforeGrant: m.maybePanic,
+		BeforeGrant: func() { m.maybePanicInGrant(&grantsPanicUntil) },
 	}
 
 	if w.Rates.DecisionPanics > 0 {
@@ -41,6 +43,29 @@ func (m *Machine) maybePanic() {
 		return
 	}
 	if _, panics := w.DrawFailpoint("DecisionPanics", m.Place(), w.Rates.DecisionPanics, 0, 0); panics {
+		panic(InjectedPanic)
+	}
+}
+
+// maybePanicInGrant is maybePanic for a Grant. With Rates.GrantPanics, all further Grants of the daemon panic for a
+// while, and until is the end of that time.
+func (m *Machine) maybePanicInGrant(until *int64) {
+	w := m.w
+	if w.Phase != Safety {
+		return
+	}
+	if w.Now < *until {
+		panic(InjectedPanic)
+	}
+
+	rate := w.Rates.DecisionPanics
+	var longest time.Duration
+	if w.Rates.GrantPanics > 0 {
+		rate = w.Rates.GrantPanics
+		longest = 40 * time.Second
+	}
+	if length, panics := w.DrawFailpoint("DecisionPanics", m.Place(), rate, longest/2, longest); panics {
+		*until = w.Now + int64(length)
 		panic(InjectedPanic)
 	}
 }

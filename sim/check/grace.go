@@ -13,12 +13,18 @@ import (
 
 // graceChecker checks that a host asks a guest to power off, and waits for the grace period of its
 // spec, before it kills the guest. A request can give another period to a guest that is older than the request.
-type graceChecker struct{ shutdowns map[*world.Dir]*shutdown }
+// A suspension does not count, once the daemon has the report of its end.
+type graceChecker struct {
+	shutdowns map[*world.Dir]*shutdown
+	// suspendedFor has the total length of the suspensions in the last report of each guest.
+	suspendedFor map[*world.Dir]uint64
+}
 
 // shutdown is the progress of one daemon in ending a guest.
 type shutdown struct {
 	daemon   uint64 // the PID
 	instance shim.Instance
+	grace    int64
 	deadline int64 // the end of the grace period on the machine's clock; 0 before the Stop
 	killed   bool
 }
@@ -26,6 +32,27 @@ type shutdown struct {
 func (ck *graceChecker) subscribe(w *env) {
 	ck.shutdowns = map[*world.Dir]*shutdown{}
 	on(w, func(e world.ActionIssued) { ck.onAction(w, e.Daemon, e.Action) })
+
+	ck.suspendedFor = map[*world.Dir]uint64{}
+	on(w, func(e world.HostObserved) {
+		for _, report := range e.Observed.Reports {
+			ck.onReport(e.Machine, report)
+		}
+	})
+}
+
+// onReport gives a guest that is being stopped the time back for which it was suspended.
+func (ck *graceChecker) onReport(machine *world.Machine, report vmm.Report) {
+	dir, ok := machine.Dirs.Get(report.Instance.UID)
+	if !ok || report.Liveness != vmm.Alive {
+		return
+	}
+	lost := int64(report.Suspension.Total) - int64(ck.suspendedFor[dir])
+	ck.suspendedFor[dir] = report.Suspension.Total
+
+	if progress := ck.shutdowns[dir]; lost > 0 && progress != nil && progress.deadline != 0 {
+		progress.deadline = min(progress.deadline+lost, machine.BootTime()+progress.grace)
+	}
 }
 
 func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action) {
@@ -42,7 +69,8 @@ func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action
 
 	now := daemon.Machine.BootTime()
 	if action.Verb == vmm.Stop {
-		progress.deadline = now + gracePeriod(action, dir)
+		progress.grace = gracePeriod(action, dir)
+		progress.deadline = now + progress.grace
 		return
 	}
 

@@ -149,6 +149,10 @@ var checkerBugs = []Mutant{
 		Name: "GraceShortened", What: "a guest is killed half a second before the end of its grace period",
 		Caught: []string{"a guest gets its grace period"},
 	},
+	{
+		Name: "SuspensionUsesGrace", What: "the time for which a guest is suspended counts against its grace period",
+		Caught: []string{"a guest gets its grace period"}, Harder: inProfile("suspending"),
+	},
 	// histories
 	{
 		Name: "NoDedupe", What: "every attempt of a client has a request id of its own",

@@ -33,6 +33,7 @@ var profiles = []profile{
 	{"relocating", 1, aboutServers(Relocating)},
 	{"leases", 2, aboutServers(leaseChanges)},
 	{"fences", 2, aboutServers(fences)},
+	{"outlasting", 1, aboutServers(outlasting)},
 	{"suspending", 1, aboutServers(Suspending)},
 	{"intruded", 2, aboutServers(intrusions)},
 	{"upgrades", 2, aboutServers(rollingUpgrades)},

@@ -188,6 +188,26 @@ func fences(c *Config) {
 	}
 }
 
+// outlasting has guests with the long lease that outlast the fence of their host. Meanwhile users change their leases, and
+// the host returns or is cloned. Faults are rare and no VM has its own lease, because either would postpone most fences.
+func outlasting(c *Config) {
+	c.useTenants("host-loss")
+	c.Servers = 1
+	c.Hosts = 2
+	c.Spares = 1
+	setLease(c.Settings, record.DefaultLeaseMs)
+	c.Settings.LongLeaseMs = 60_000
+	c.setDefaults()
+
+	mix := c.Mix
+	mix.TenantVMs = 10
+	mix.Impatience = 0.3
+	mix.Safety = 2 * time.Minute
+	mix.Every = 15 * time.Second
+	mix.Longest = 30 * time.Second
+	mix.Weights = map[string]int{"Isolate": 8, "Comeback": 4, "Clone": 6}
+}
+
 // rollingUpgrades raises the version of the cluster early, so that some machines return with a binary that is too old.
 func rollingUpgrades(c *Config) {
 	c.useTenants("lease", "volume")
@@ -328,11 +348,18 @@ func secrets(c *Config) {
 	c.Mix.Weights["Evict"] = 1
 }
 
-// volumes has named volumes that pass between writers and readers.
+// volumes has named volumes that pass between writers and readers. In half of the seeds, users are faster than the reports of hosts.
 func volumes(c *Config) {
 	c.useTenants("volume")
 	c.Mix.Weights["HostFull"] = 1
 	c.Mix.Weights["Replace"] = 1
+
+	if chance.Stream(c.Seed, "impatience").IntN(2) == 0 {
+		c.Mix.Impatience = 0.5
+		c.Mix.Think = 500 * time.Millisecond
+		c.Mix.Every = 5 * time.Second
+		c.Mix.Weights["Lag"] = 12
+	}
 }
 
 // snapshots has VMs that are saved, reverted and cloned, while their volumes change hands.

@@ -20,8 +20,8 @@ import (
 // capacityChecker checks at every index that the VMs on a host fit the real machine. The checker keeps
 // its own sums, which must equal the allocation in the state.
 //
-// A VM is deallocated only while it must not run, and has no process on its machine. A start is refused only if
-// the host lacks something.
+// A VM is deallocated only while it must not run, has no process on its machine, and no earlier request can still start it.
+// A start is refused only if the host lacks something.
 //
 // The files that a restored cluster finds exist already, so they may exceed a disk. Nothing else may then add to it.
 type capacityChecker struct {
@@ -33,6 +33,8 @@ type capacityChecker struct {
 	since map[incarnation]uint32
 	// ended has the records of each VM while it was deallocated, by uid. No earlier spec runs, except as a fallback.
 	ended map[string][]*logv1.VM
+	// lastRun has the revision of the last assignment that lets each VM run, by uid.
+	lastRun map[string]uint64
 	// lastDisk has the MiB of each node at its last check.
 	lastDisk map[uint64]uint64
 }
@@ -54,6 +56,7 @@ func (ck *capacityChecker) subscribe(w *env) {
 		*ck = capacityChecker{
 			since:    map[incarnation]uint32{},
 			ended:    map[string][]*logv1.VM{},
+			lastRun:  map[string]uint64{},
 			lastDisk: map[uint64]uint64{},
 		}
 	})
@@ -90,6 +93,7 @@ func (ck *capacityChecker) onEntry(w *env, latest *newest.State) {
 		if vm := latest.VMs[change.Name]; vm.GetDeallocated() {
 			ck.checkDeallocated(w, latest, vm)
 		}
+		ck.checkPendingStart(w, change.Old, change.New)
 	}
 
 	for _, id := range ck.touchedNodes {
@@ -118,6 +122,24 @@ func (ck *capacityChecker) checkDeallocated(w *env, latest *newest.State, vm *lo
 
 	for _, guest := range w.RunningGuests[vm.Uid] {
 		w.checkAllocated(guest)
+	}
+}
+
+// checkPendingStart checks that the report which deallocates a VM is not older than its last start. Otherwise only
+// the timing of the host decides whether a guest runs without resources. Each record may be nil.
+func (ck *capacityChecker) checkPendingStart(w *env, old, vm *logv1.VM) {
+	if vm.GetRun() && vm.FinishedRun != vm.RunGeneration {
+		ck.lastRun[vm.Uid] = vm.AssignmentRevision
+	}
+
+	status := vm.GetStatus()
+	isReported := isSamePlacement(old, vm) && status.GetSequence() > old.Status.GetSequence()
+	if !isReported || old.Deallocated || !vm.Deallocated {
+		return
+	}
+	if start := ck.lastRun[vm.Uid]; status.AssignmentRevision < start {
+		w.FailRun(releasedEarly, "index %d: %s is deallocated by a report on the assignment %d, and the assignment %d lets it run",
+			w.Newest.Index, vm.Name, status.AssignmentRevision, start)
 	}
 }
 

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -34,24 +36,29 @@ type claim struct {
 
 // claims has the values of Workload.Claims.
 var claims = map[string]claim{
-	"domain":   {redraw: (*client).redrawDomains},
-	"health":   {redraw: (*client).redrawHealth},
-	"lease":    {redraw: (*client).redrawLease},
-	"memory":   {redraw: (*client).redrawMemory},
-	"network":  {redraw: (*client).redrawNetwork, manage: (*client).manageNetwork},
-	"policy":   {redraw: (*client).redrawRestartPolicy},
-	"port":     {redraw: (*client).redrawPorts},
-	"secret":   {redraw: (*client).redrawSecrets, manage: (*client).manageSecret},
-	"service":  {redraw: (*client).redrawService, manage: (*client).manageFloatingAddress},
-	"snapshot": {manage: (*client).manageSnapshot},
-	"system":   {redraw: (*client).redrawSystem, manage: (*client).manageBuilds},
-	"volume":   {redraw: (*client).redrawVolumes, manage: (*client).manageVolume},
+	"domain":    {redraw: (*client).redrawDomains},
+	"health":    {redraw: (*client).redrawHealth},
+	"host-loss": {redraw: (*client).redrawHostLoss},
+	"lease":     {redraw: (*client).redrawLease},
+	"memory":    {redraw: (*client).redrawMemory},
+	"network":   {redraw: (*client).redrawNetwork, manage: (*client).manageNetwork},
+	"policy":    {redraw: (*client).redrawRestartPolicy},
+	"port":      {redraw: (*client).redrawPorts},
+	"secret":    {redraw: (*client).redrawSecrets, manage: (*client).manageSecret},
+	"service":   {redraw: (*client).redrawService, manage: (*client).manageFloatingAddress},
+	"snapshot":  {manage: (*client).manageSnapshot},
+	"system":    {redraw: (*client).redrawSystem, manage: (*client).manageBuilds},
+	"volume":    {redraw: (*client).redrawVolumes, manage: (*client).manageVolume},
 }
 
 // useClaims begins the next operation of a tenant.
 func (c *client) useClaims() { c.beginCommand(commandOf(c.drawTenantOp())) }
 
 func (c *client) drawTenantOp() proto.Message {
+	if op := c.drawImpatientOp(); op != nil {
+		return op
+	}
+
 	r := c.choice
 	name := c.drawTenantVM()
 	vm := c.w.Newest.VMs[name]
@@ -79,6 +86,36 @@ func (c *client) drawTenantOp() proto.Message {
 	return c.drawClaimOp(name)
 }
 
+// drawImpatientOp stops, starts or changes a VM whose host lags behind, or returns nil. So the record of the VM is
+// several requests ahead when the host returns, or when its old reports arrive.
+func (c *client) drawImpatientOp() proto.Message {
+	r := c.choice
+	if !chance.Occurs(r, c.workload.Impatience) {
+		return nil
+	}
+
+	var lagging []*logv1.VM
+	for _, vm := range world.SortedValues(c.w.Newest.VMs) {
+		host := c.w.Newest.Nodes[vm.Placement.GetNodeId()].GetHost()
+		lags := host.GetSuspect() || vm.Status.GetAssignmentRevision() < vm.AssignmentRevision
+		if isOfTenant(vm.Name) && host != nil && lags {
+			lagging = append(lagging, vm)
+		}
+	}
+	if len(lagging) == 0 {
+		return nil
+	}
+
+	vm := chance.Pick(r, lagging...)
+	switch {
+	case !vm.Run:
+		return &logv1.PowerOp{Name: vm.Name, Run: true, NewDisks: c.missingDisks(vm)}
+	case !c.w.Newest.Nodes[vm.Placement.NodeId].Host.Suspect && r.IntN(2) == 0:
+		return &logv1.PowerOp{Name: vm.Name}
+	}
+	return c.drawClaimOp(vm.Name)
+}
+
 // drawClaimOp creates a tenant's VM, changes one of its claims, or manages what it may claim.
 func (c *client) drawClaimOp(name string) proto.Message {
 	r := c.choice
@@ -97,7 +134,7 @@ func (c *client) drawClaimOp(name string) proto.Message {
 	return &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
 }
 
-// drawTenantSpec draws a VM with a program or, in a quarter of the cases, with NixOS.
+// drawTenantSpec draws a VM with a program or, in a quarter of the cases, with NixOS. With the claim "host-loss", a plain kernel replaces the program.
 func (c *client) drawTenantSpec() *blixardv1.VMSpec {
 	r := c.choice
 	spec := &blixardv1.VMSpec{
@@ -107,6 +144,11 @@ func (c *client) drawTenantSpec() *blixardv1.VMSpec {
 		OnHostLoss:  c.drawOnHostLoss(),
 		StopGrace:   blixardv1.Milliseconds(2000),
 		Interfaces:  []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(vmspec.DefaultNetwork)}},
+	}
+	if slices.Contains(c.workload.Claims, "host-loss") {
+		// A program has a writable layer, and a VM with a persistent disk can't change from the long lease to the short one.
+		spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: File(FileName(0)), Initrd: File(FileName(0))}}
+		spec.Interfaces = nil
 	}
 	if r.IntN(4) == 0 {
 		spec.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{versionModule(0)}}}
@@ -125,7 +167,9 @@ func (c *client) drawOnHostLoss() blixardv1.OnHostLoss {
 	return chance.Pick(c.choice, replace, replace, replace, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 }
 
-func (c *client) drawTenantVM() string { return fmt.Sprint(tenantPrefix, c.choice.IntN(5)) }
+func (c *client) drawTenantVM() string {
+	return fmt.Sprint(tenantPrefix, c.choice.IntN(cmp.Or(c.workload.TenantVMs, 5)))
+}
 
 // drawTenantName returns one of the two names that each kind of resource has.
 func (c *client) drawTenantName() string { return tenantPrefix + chance.Pick(c.choice, "a", "b") }
@@ -155,6 +199,10 @@ func (c *client) redrawDomains(spec *blixardv1.VMSpec) {
 
 func (c *client) redrawHealth(spec *blixardv1.VMSpec) {
 	spec.Health = chance.Pick(c.choice, nil, drawTCPCheck(c.choice))
+}
+
+func (c *client) redrawHostLoss(spec *blixardv1.VMSpec) {
+	spec.OnHostLoss = chance.Pick(c.choice, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
 }
 
 func (c *client) redrawLease(spec *blixardv1.VMSpec) {

@@ -34,6 +34,10 @@ type Workload struct {
 	// Tenants is the number of clients whose VMs compete for the Claims, which tenants.go lists. They need Files.
 	Tenants int
 	Claims  []string
+	// TenantVMs, if set, replaces their usual five names.
+	TenantVMs int
+	// Impatience is the probability that a tenant turns to a VM whose host is suspect, or has not confirmed the last request.
+	Impatience float64
 	// Importers is the number of clients that turn the shares of flakes into disks.
 	Importers int
 	// Switchers is the number of clients that update flakes without a reboot.

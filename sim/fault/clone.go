@@ -8,8 +8,8 @@ import (
 
 // Clone duplicates the disk and VM files of a host to a spare machine, and boots the clone. Two machines
 // then have the same node id, with different boot ids. If Steal is 1, the clone receives the messages
-// for the original's address. At the end, the machine whose boot id the cluster has not recorded is
-// wiped.
+// for the original's address. If CutOff is 1, the original is isolated meanwhile, as when an operator replaces a host that
+// only seems to be off. At the end, the machine whose boot id the cluster has not recorded is wiped.
 //
 // Node and To are indexes into the eligible machines, modulo their number.
 //
@@ -18,11 +18,12 @@ import (
 type Clone struct {
 	Node, To world.Number
 	Steal    int
+	CutOff   int
 	For      time.Duration
 }
 
 func (Clone) draw(d drawer) Fault {
-	return Clone{d.drawNode(), d.drawNode(), d.IntN(2), d.drawDuration() + d.drawDuration()}
+	return Clone{d.drawNode(), d.drawNode(), d.IntN(2), d.IntN(2), d.drawDuration() + d.drawDuration()}
 }
 
 func (f Clone) inject(w *target) bool {
@@ -35,6 +36,9 @@ func (f Clone) inject(w *target) bool {
 	w.reserve(original)
 	w.reserve(clone)
 	original.CloneTo(clone, f.Steal != 0)
+	if f.CutOff != 0 {
+		Isolate{original.Number(), f.For}.inject(w)
+	}
 
 	w.undoAfter(f, f.For, func() {
 		original.EndClone(clone)

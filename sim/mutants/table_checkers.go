@@ -64,6 +64,10 @@ var checkerBugs = []Mutant{
 		Name: "BigFacts", What: "hosts claim twice the memory that they have",
 		Caught: []string{capacity}, Few: true, Harder: sim.Crowded,
 	},
+	{
+		Name: "OldStopDeallocates", What: "the report of an earlier stop deallocates a VM that was started and stopped again",
+		Caught: []string{"only a VM that has ended is deallocated"}, Harder: inProfile("volumes"),
+	},
 	// conditions
 	{
 		Name: "ConditionDropped", What: "a stop loses its if_revision on the way to the log",

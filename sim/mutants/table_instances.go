@@ -64,6 +64,10 @@ var instanceBugs = []Mutant{
 		Caught: []string{twoInstances, placed, tooLong}, Story: shortenLease, Config: cautious(sim.Config{}),
 	},
 	{
+		Name: "NewEpochResetsLease", What: "a new epoch of the same boot records the target lease of a VM that still has a longer one",
+		Caught: []string{tooLong}, Harder: inProfile("outlasting"),
+	},
+	{
 		Name: "FenceReleasesLong", What: "the short window's fence releases what lives under the long lease",
 		Caught: []string{check.NoDecisionFails}, Story: isolateLongLease, // the leader's invariant prevents the second instance
 	},
@@ -74,6 +78,10 @@ var instanceBugs = []Mutant{
 	{
 		Name: "RebootAtOnce", What: "another boot of a host gets an epoch at once, while the one before may be alive",
 		Caught: []string{placed, twoInstances}, Story: clonedHost, Config: spareHost,
+	},
+	{
+		Name: "ShortFenceAdmitsClone", What: "a clone gets the next epoch after the first fence, while the original has VMs with the long lease",
+		Caught: []string{twoInstances, placed}, Harder: inProfile("outlasting"),
 	},
 	{
 		Name: "FenceTrustsUncontained", What: "a fence releases a VM that may have outlived its lease",

@@ -117,9 +117,7 @@ func whyCopyMatters(w *env, volume *logv1.ClusterVolume, c *logv1.VolumeCopy) st
 		return ""
 	}
 
-	// A fence also ends the epoch of a host whose lease has lapsed while its heartbeats arrive.
-	hadOnlyLapsed := w.before.Node(volume.NodeId).GetHost().GetLapsed()
-	if !hadOnlyLapsed && !record.Responds(w.Newest.Nodes[volume.NodeId]) {
+	if !record.Responds(w.Newest.Nodes[volume.NodeId]) {
 		return "the source of its move does not respond"
 	}
 	return ""

@@ -91,6 +91,11 @@ func (s *State) earlierGeneration() uint64 {
 // restoreCluster turns the state of a backup into the first state of the next generation.
 func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.beginGeneration()
+
+	// A real restore must succeed despite a known bug, so its tasks stay set aside. A trial must keep no old node.
+	if retirement := tx.setAsideBy(task{kind: RetirementTask}); retirement != nil && op.Trial != nil {
+		tx.deleteRecord(bugKey(retirement))
+	}
 	if len(tx.Authority().GetSecretId()) > 0 {
 		tx.putRecord(caKey, member.RestoreAuthority(tx.Authority()))
 	}

@@ -48,6 +48,15 @@ func TestTrialKeepsNothingThatLeadsToTheRealCluster(t *testing.T) {
 	wantEqual(t, s.restoreBackup(s.takeBackup()).IsTrial(), true)
 }
 
+func TestTrialRemovesOldNodesAlthoughTheirRetirementWasSetAside(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.setAside(task{kind: RetirementTask})
+	old.loseHost("bee")
+
+	const restorerAndSpare = 2
+	wantEqual(t, len(slices.Collect(old.tried().Nodes)), restorerAndSpare)
+}
+
 func TestTrialRunsVMsWithoutPortsSharesAndBridges(t *testing.T) {
 	old := equippedScene(t)
 	old.accept(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Bridge: "br0", Cidr: "192.168.9.0/24"}})

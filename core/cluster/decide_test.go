@@ -306,6 +306,15 @@ func TestLostHostIsRetiredAfterDeletionOfVMWhoseReleaseIsSetAside(t *testing.T) 
 	wantEqual(t, s.NodeByName("ant-lost") == nil, true)
 }
 
+// The discarded decision may have been the creation of that VM, and a later VM must not inherit the event.
+func TestBugOfUnknownVMHasEventWithoutVM(t *testing.T) {
+	s := newScene(t, "ant")
+	bug := task{kind: ReleaseTask, vm: "web"}.bug("planted")
+	s.lastTx().recordBugs([]*logv1.Bug{bug})
+	s.changes = s.Changes()
+	s.wantEvent("DecisionFailed", "", "", DescribeBug(bug))
+}
+
 // setAside records a bug for a task.
 func (s *scene) setAside(t task) {
 	s.known.tampered = true

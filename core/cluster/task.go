@@ -141,7 +141,9 @@ func (tx *tx) recordBugs(bugs []*logv1.Bug) {
 		bug.Index = tx.index
 		bug.Term = tx.term
 		tx.storeRecord(bugKey(bug), bug)
-		tx.addEvent(vocab.EventDecisionFailed, bug.Vm, "", DescribeBug(bug))
+
+		// The VM may be one that the discarded decision would have created.
+		tx.addEvent(vocab.EventDecisionFailed, tx.VM(bug.Vm).GetName(), "", DescribeBug(bug))
 	}
 }
 

@@ -49,7 +49,7 @@ var instanceBugs = []Mutant{
 	},
 	{
 		Name: "NewLeaderFencesAtOnce", What: "a new leader fences hosts that it has not seen yet",
-		Caught: []string{twoInstances, placed},
+		Caught: []string{check.FenceOutlastsLease, twoInstances, placed},
 	},
 	{
 		Name: "DriftForgotten", What: "the window is too short for clocks that differ",

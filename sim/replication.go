@@ -26,7 +26,9 @@ func (s *Simulation) runReplicaTrials(trials int) {
 			summary, err := blocks.RunModel(seed)
 			s.TraceText(nil, summary)
 			if err != nil {
-				s.FailRun("in-sync copies keep all acknowledged writes", "seed %d of package blocks, %v", seed, err)
+				s.FailRun("in-sync copies keep all acknowledged writes", "a trial of vmm/storage/replica fails %v\n\n"+
+					"The trial has its own faults and clock, which the lists below lack. Its check is in sim/world/blocks/model.go, and it runs alone with\n"+
+					"go test ./sim/world/blocks -run TestInSyncCopies -first=%d -seeds=1", err, seed)
 			}
 		})
 		s.RunFor(time.Millisecond)

@@ -77,3 +77,9 @@ func TestHostStopsAtClusterVersionThatItDoesNotSupport(t *testing.T) {
 	err := r.tryStep(r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}}))
 	r.expect(errors.Is(err, ErrBehind), true)
 }
+
+func TestOlderHostLearnsOfItsRemoval(t *testing.T) {
+	r := newRig(t).startHost()
+	r.answer(&logv1.Grant{Removed: true, Settings: &logv1.Settings{ClusterVersion: rigVersion + 1}})
+	r.expect(r.node.host.removed, true)
+}

@@ -250,7 +250,7 @@ func (l *leader) decideQueued() {
 		}
 	}
 
-	// A server that has just gone back to an older release must record that before a request raises the cluster version.
+	// If this leader has just been downgraded, the state must record that before a request raises the cluster version.
 	l.recordMaxClusterVersion(l.id.ID, l.cfg.MaxClusterVersion)
 
 	if len(q.bugs) > 0 {

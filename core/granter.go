@@ -584,6 +584,9 @@ func (l *leader) pushToHost(id uint64) {
 		SnapshotRevision: host.SnapshotRevision,
 		VolumeRevision:   volumeRevision,
 		RootRevision:     host.RootRevision,
+
+		// The entry that raises the cluster version may also assign a VM with a new field, which an older host must not start.
+		Settings: &logv1.Settings{ClusterVersion: l.state.Settings().GetClusterVersion()},
 	}
 	push.To, push.Assignments = l.state.Assignments(id, push.From)
 

@@ -356,6 +356,7 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 
 	got := pushes(deleteVM("db"))
 	want := &logv1.Grant{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Sequence: 40, LeaderId: selfID, From: 160, To: r.lastIndex(), SnapshotRevision: 120, VolumeRevision: 110, RootRevision: 130}
+	want.Settings = &logv1.Settings{ClusterVersion: r.meta.Settings.ClusterVersion}
 	_, want.Assignments = r.node.State().Assignments(hostID, 160)
 	r.expect(got, want)
 	for _, name := range []string{"data", "moved"} {

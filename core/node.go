@@ -295,8 +295,8 @@ func (n *Node) handleMessage(in Receive) error {
 			n.host.handleServerList(body.ServerList)
 		}
 	case *logv1.Envelope_Grant:
-		// A node that is only a host has no state, and learns the cluster version here.
-		if err := n.checkClusterVersion(body.Grant.GetSettings()); err != nil {
+		// A node that is only a host has no state, and learns the cluster version here. A removed one must still learn of its removal.
+		if err := n.checkClusterVersion(body.Grant.GetSettings()); err != nil && !body.Grant.Removed {
 			return err
 		}
 		if n.host != nil {

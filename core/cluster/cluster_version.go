@@ -43,7 +43,7 @@ func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Respons
 // return to the old release. The first request that sets the field raises the version in the same entry. If n3 has
 // gone back by then, the request is refused. If n3 goes back later, it stops at that entry, and never drops the field.
 //
-// No refusal may follow the call. A dry run calls only refuseUnsupportedVersion.
+// The caller must not refuse the request afterwards, because the version would stay raised. A dry run calls only refuseUnsupportedVersion.
 func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
 	refusal := tx.refuseUnsupportedVersion(version)
 	if refusal != nil || version <= tx.meta.Settings.GetClusterVersion() {

@@ -221,7 +221,7 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 // abandonVolumes requests the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, c *logv1.VolumeCopy) {
-		// A fence stores its host only at its end, and the host need not have been suspect before.
+		// A fence writes its host's record last, so nodeResponds can still be true for the host that is being fenced.
 		isSourceFenced := tx.cmd.GetFence().GetNodeId() == volume.NodeId
 		sourceResponds := !isSourceFenced && tx.nodeResponds(volume.NodeId)
 

@@ -27,7 +27,7 @@ var (
 	HostSuspect          = define("HostSuspect", "the host does not respond; no new VMs are placed here", "")
 	ImageDeleted         = define("ImageDeleted", "image %[1]s", "")
 	KernelSet            = define("KernelSet", "VMs with container images get the kernel %[1]s and its agent when a user starts them", "")
-	ClusterVersionRaised = define("ClusterVersionRaised", "the cluster version is now %[1]s, so no node can return to a version of Blixard without it", "")
+	ClusterVersionRaised = define("ClusterVersionRaised", "the cluster version is now %[1]s, and each node needs a version of Blixard that supports it", "")
 	NetworkCreated       = define("NetworkCreated", "network %[1]s, %[2]s", "")
 	NetworkDeleted       = define("NetworkDeleted", "network %[1]s", "")
 	NodeCordoned         = define("NodeCordoned", "no new VMs are placed here", "")

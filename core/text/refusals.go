@@ -80,7 +80,7 @@ var (
 	ClusterVersionTooLow = define("ClusterVersionTooLow", "the cluster version is %[1]s, and this node supports only %[2]s",
 		"install the cluster's version of Blixard on this machine, run 'blixard node restart', and repeat the command")
 	ClusterVersionUnsupported = define("ClusterVersionUnsupported", "the request needs cluster version %[1]s, and %[2]s supports only %[3]s",
-		"install the newer version of Blixard on each node that 'blixard node list -o wide' shows with an older one, and repeat the command")
+		"install a version of Blixard that supports it on each node ('blixard node list -o wide' shows the versions), and repeat the command")
 	RequestOfNewerRelease = define("RequestOfNewerRelease", "the request uses a feature that the leader's version of Blixard does not have",
 		"install the newer version of Blixard on each node that 'blixard node list -o wide' shows with an older one, and repeat the command")
 	MachineNotListed = define("MachineNotListed",

@@ -240,7 +240,7 @@ func faultyBuilds(seed uint64) Config {
 	return c
 }
 
-// bareGrants cuts off hosts that have long got only their leases. Faults are rare and leases are short, because a
+// bareGrants cuts off hosts whose Grants have long had only leases. Faults are rare and leases are short, because a
 // fence needs another host that has responded for a while.
 func bareGrants(c *Config) {
 	c.useTenants("policy")

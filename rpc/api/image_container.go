@@ -65,8 +65,11 @@ func (s imageService) pullImage(
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
-	if blixardv1.PullPolicy_name[int32(req.Policy)] == "" || blixardv1.PullPurpose_name[int32(req.Purpose)] == "" {
-		return nil, apierr.Invalid("", "this server does not support the policy or the purpose of the pull", "upgrade the server")
+	if blixardv1.PullPolicy_name[int32(req.Policy)] == "" {
+		return nil, apierr.Invalid("policy", "this server does not support the value "+req.Policy.String(), "upgrade the server")
+	}
+	if blixardv1.PullPurpose_name[int32(req.Purpose)] == "" {
+		return nil, apierr.Invalid("purpose", "this server does not support the value "+req.Purpose.String(), "upgrade the server")
 	}
 	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {

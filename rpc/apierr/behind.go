@@ -14,7 +14,7 @@ const (
 	behindHeader = "Blixard-Behind"
 )
 
-// Behind returns the refusal of a daemon that can't run its node, because its program is older than its data, or
+// Behind returns the refusal of a daemon that can't run its node, because its program is older than its cluster, or
 // because its cluster has a newer generation. Such a daemon still accepts a restore or a rejoin.
 func Behind(message, advice string) error {
 	refusal := Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", message, advice)

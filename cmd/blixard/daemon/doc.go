@@ -14,7 +14,7 @@
 //
 //   - In no cluster: there is no node, and the daemon waits for an init, a join or a restore.
 //   - Live: a node runs, and only that node writes to the database (live_node.go).
-//   - Behind: the database has a node that must not run, because the program is older than the data (behind.go),
+//   - Behind: the database has a node that must not run, because the program is older than its cluster (behind.go),
 //     or because the cluster was restored from a backup (superseded.go).
 //
 // VMs are processes of their own, so they outlive both the node and the daemon.

@@ -137,7 +137,7 @@ func (d *daemon) openNode(id core.Identity, image core.DiskContents) (*core.Node
 	return node, nil
 }
 
-// logBugs logs the bugs in decisions that some entries have recorded. Their alert ends with the leader, and their events expire.
+// logBugs logs the bugs in decisions that some entries have recorded. The log keeps them after the alert has ended and the events have expired.
 func logBugs(log *slog.Logger, applied []cluster.Change) {
 	for _, change := range applied {
 		if bug, ok := change.Record.(*logv1.Bug); ok {

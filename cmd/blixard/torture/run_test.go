@@ -196,7 +196,7 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 			break
 		}
 
-		// A fault that is alone waits for this installation.
+		// A fault that must run alone waits for this installation.
 		faults.Go(func() {
 			if install := storm.Install(); r.sleep(install.Delay) {
 				r.installOnMachines(install, installsInStorm)

@@ -36,7 +36,7 @@ var advice = map[error]string{
 	ErrFull:          "free some space on the target, or raise its quota",
 	ErrDamaged:       "run 'restic check --read-data' with the values from the recovery sheet; other backups may be intact",
 	ErrOlder:         text.OldBackupAdvice,
-	ErrNewer:         "install that version, or remove its backups with 'restic forget'",
+	ErrNewer:         "install the version that has written them, or use another repository",
 	ErrLocked:        "wait for the other process; restic gives up the lock of a lost machine after 30 minutes",
 	ErrAppendOnly:    "allow deletions on the target if Blixard is to remove old backups",
 	ErrFailed:        "try 'restic snapshots' on a server, with the values from the recovery sheet",

@@ -36,7 +36,7 @@ func (vm *VM) Marshal() ([]byte, error) {
 }
 
 // Flatten returns the values of a spec as a file writes them, by paths such as boot.disks[0].size.
-// One more entry stands for all that only a newer version can show, so that a comparison reports the loss of such a field.
+// If the spec has unknown fields, the map gets one extra entry, so that a comparison reports their loss.
 func Flatten(spec *blixardv1.VMSpec) map[string]string {
 	var w writer
 	values := map[string]string{}

@@ -83,7 +83,7 @@ func (c *listCmd) Run(cli *cmdclient.Client) error {
 			Code: failure.ExitError,
 			What: "the list may lack backups",
 			Why:  output.OneLine(list.Damage),
-			Next: "'restic check' shows the damage, with the values of the recovery sheet",
+			Next: "if a newer Blixard has written them, install that version; otherwise 'restic check' shows the damage, with the values of the recovery sheet",
 		}
 	}
 	if len(list.Missing) > 0 {

@@ -63,6 +63,7 @@ func (s *subject) skipEarlierVMs(words []string) {
 			starts = append(starts, start)
 		}
 	}
+	s.first = 0
 	if len(starts) > 0 {
 		s.first = slices.Min(starts)
 	}

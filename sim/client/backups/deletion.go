@@ -30,7 +30,7 @@ func (k *worker) getsDeletion() bool {
 	}
 
 	self := k.daemon.Node.Status().Identity.Name
-	hasRepository := cmp.Or(state.BackupConfig().Settings.Server, self) == self
+	hasRepository := cmp.Or(state.BackupConfig().GetSettings().GetServer(), self) == self
 	return hasRepository && k.strikes("DeletionRequested", 60)
 }
 

@@ -51,10 +51,14 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		return nil
 	}
 
+	// The fence is stored first, because the later steps read the stored node. An aborted move, for example, keeps
+	// its copy in the trash only if the source does not respond.
 	node := clone(old)
 	tx.markFenced(node, to)
+	tx.putRecord(nodeKey(node.Id), node)
 	tx.abortMigrationsOn(node)
 
+	node = copyNode(node) // the stored record is immutable
 	if node.Lost {
 		tx.releaseLost(node)
 	} else {
@@ -97,7 +101,7 @@ func (tx *tx) markFenced(node *logv1.Node, state logv1.EpochState) {
 }
 
 // abortMigrationsOn aborts the migrations from and to a fenced host. None of them could complete, because a
-// switch requires active epochs on both hosts. The caller must store the modified node.
+// switch requires active epochs on both hosts.
 func (tx *tx) abortMigrationsOn(node *logv1.Node) {
 	for _, vm := range tx.placedOn(node.Id) {
 		if record.IsMigrating(vm) {

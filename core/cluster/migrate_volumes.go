@@ -221,13 +221,9 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 // abandonVolumes requests the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
 	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, c *logv1.VolumeCopy) {
-		// A fence writes its host's record last, so nodeResponds can still be true for the host that is being fenced.
-		isSourceFenced := tx.cmd.GetFence().GetNodeId() == volume.NodeId
-		sourceResponds := !isSourceFenced && tx.nodeResponds(volume.NodeId)
-
 		// Suppose that the source dies just after the target has received the last byte. The copy is then all that is left.
 		deletion := tx.newDeletion(volume, logv1.DeletionCause_DELETION_CAUSE_NEVER_RAN)
-		deletion.Disposable = deletion.Disposable || sourceResponds
+		deletion.Disposable = deletion.Disposable || tx.nodeResponds(volume.NodeId)
 		deletion.Outdated = true
 		c.SetRemoving(deletion)
 	})

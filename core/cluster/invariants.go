@@ -59,7 +59,7 @@ func (s *State) placementViolation(cmd *logv1.Command, changes []Change, old, ne
 		if placed == nil || placed.NodeId == remaining[0].p.GetNodeId() || placed.NodeId == remaining[1].p.GetNodeId() {
 			continue
 		}
-		if !acknowledgesRemoval(cmd.GetHostReport(), placed.NodeId, old.Uid) && !s.hasOutlasted(cmd, changes, placed) {
+		if !acknowledgesRemoval(cmd.GetHostReport(), placed.NodeId, old.Uid) && !s.hasOutlasted(changes, placed) {
 			return fmt.Sprintf("%s would be released from %s without an acknowledgement or a fence", old.Name, placed.Node)
 		}
 	}
@@ -78,18 +78,15 @@ func acknowledgesRemoval(report *logv1.HostReportOp, node uint64, uid string) bo
 }
 
 // hasOutlasted reports whether the host of a placement has a fence that outlasts the placement's lease.
-func (s *State) hasOutlasted(cmd *logv1.Command, changes []Change, placed *logv1.Placement) bool {
+func (s *State) hasOutlasted(changes []Change, placed *logv1.Placement) bool {
 	state := s.Node(placed.NodeId).GetHost().GetEpochState()
 
-	// A lost host is deleted with its last VM, so its fence may never have been stored.
+	// A lost host is deleted with its last VM, so only the changes still show its fence.
 	if s.Node(placed.NodeId).GetHost() == nil {
 		for _, change := range changes {
 			if old, isNode := change.previous.(*logv1.Node); isNode && old.Id == placed.NodeId {
 				state = max(state, old.Host.GetEpochState())
 			}
-		}
-		if fence := cmd.GetFence(); fence.GetNodeId() == placed.NodeId {
-			_, state = fenceTransition(fence, state)
 		}
 	}
 

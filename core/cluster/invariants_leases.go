@@ -51,7 +51,7 @@ func (s *State) bootViolation(old *logv1.Node, next *logv1.HostState) string {
 
 // isFencing reports whether a write advances the epoch of a host to a further fence. next may be nil.
 func isFencing(cmd *logv1.Command, old, next *logv1.Node) bool {
-	// A lost host is deleted with its last VM, so its fence may never be stored.
+	// A fence that deletes a lost host must have waited, even if a bug has not stored the fence first.
 	state := next.GetHost().GetEpochState()
 	if next.GetHost() == nil && cmd.GetFence().GetNodeId() == old.Id {
 		_, state = fenceTransition(cmd.GetFence(), old.Host.EpochState)

@@ -146,6 +146,20 @@ func TestReplicaWithoutHostBlocksDrain(t *testing.T) {
 	s.wantMove("web-1", fields{"Step": stepBlocked, "AwaitedReplica": "web-2"})
 }
 
+// Other hosts avoid such a replica, although its own reports still arrive.
+func TestDrainWaitsForReplicaWhoseHostGetsNoLease(t *testing.T) {
+	s := replicasOnAnt(t, "web-1")
+	s.runReplica("web-2", boundToHost)
+	s.addHost("cat")
+	s.suspectLapsed("bee")
+
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantLeaving("web-1", false)
+
+	s.suspect("bee", false)
+	s.wantLeaving("web-1", true)
+}
+
 func TestDrainMovesBrokenReplicasFirst(t *testing.T) {
 	s := replicasOnAnt(t, "web-1", "web-2", "web-3")
 	for _, name := range []string{"web-2", "web-3"} {

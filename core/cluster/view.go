@@ -47,10 +47,13 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 		return s.showSuspended(vm, host)
 	}
 
-	// A host whose lease has lapsed is suspect, but its reports still arrive.
-	sendsReports := !isUnresponsive(host) || host.Host.Lapsed
-	if sendsReports {
+	if !isUnresponsive(host) {
 		return showDiskHang(vm, host)
+	}
+
+	// A host whose lease has lapsed is suspect, but its reports still arrive.
+	if host.Host.Lapsed {
+		return showDiskHang(showAsFallback(vm), host)
 	}
 
 	whyRefused := s.Refused(host)
@@ -58,6 +61,18 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 		return showHostShutdown(vm)
 	}
 	return s.showUnreachable(vm, host, whyRefused)
+}
+
+// showAsFallback takes the replicas in a VM out of service, because a suspect host gets connections only as a last resort.
+func showAsFallback(vm *logv1.VM) *logv1.VM {
+	const fallback = logv1.ReplicaState_REPLICA_STATE_FALLBACK
+
+	vm = clone(vm)
+	vm.Status.Replica = min(vm.Status.Replica, fallback)
+	for _, container := range vm.Status.Containers {
+		container.Replica = min(container.Replica, fallback)
+	}
+	return vm
 }
 
 // showHostShutdown is WithDerivedStatus for a VM whose host has shut down. The last report is still true, unless a start was requested after it.

@@ -1,14 +1,17 @@
 package check
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/client/deployer"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/exemption"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
 // The promises about the changes of deploys.
@@ -102,8 +105,9 @@ func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
 			ck.restarts[vm.Uid] = startOf(vm)
 			ck.restartedBy[vm.Uid] = lockSession
 		}
-		ck.followHealth(vm, w.Newest.Index)
+		ck.followHealth(&w.Newest, vm)
 	}
+	ck.followHosts(&w.Newest)
 	return lockSession != 0
 }
 
@@ -116,8 +120,20 @@ func restartsVM(cmd *logv1.Command, name string) bool {
 	return cmd.GetRollbackVm().GetName() == name || cmd.GetPower().GetName() == name
 }
 
+// followHosts calls followHealth for the replicas on the hosts that the newest entry has changed.
+func (ck *rolloutsChecker) followHosts(latest *newest.State) {
+	if len(latest.ChangedNodes) == 0 {
+		return
+	}
+	for _, vm := range world.SortedValues(latest.VMs) {
+		if deployer.ServiceOf(vm) == deployer.Web && slices.Contains(latest.ChangedNodes, vm.Placement.GetNodeId()) {
+			ck.followHealth(latest, vm)
+		}
+	}
+}
+
 // followHealth records since when a replica is healthy. The health of the start that a restart ends does not count.
-func (ck *rolloutsChecker) followHealth(vm *logv1.VM, index uint64) {
+func (ck *rolloutsChecker) followHealth(latest *newest.State, vm *logv1.VM) {
 	ended, isRestarted := ck.restarts[vm.Uid]
 	showsEndedStart := isRestarted && ended == startOf(vm)
 	if !isReportedHealthy(vm) || showsEndedStart {
@@ -126,8 +142,11 @@ func (ck *rolloutsChecker) followHealth(vm *logv1.VM, index uint64) {
 	}
 
 	delete(ck.restarts, vm.Uid)
-	if ck.healthySince[vm.Uid] == 0 {
-		ck.healthySince[vm.Uid] = index
+	switch {
+	case !fit.Responds(latest.Nodes[vm.Placement.GetNodeId()]): // the report may be outdated, and a deploy sees the VM as down
+		delete(ck.healthySince, vm.Uid)
+	case ck.healthySince[vm.Uid] == 0:
+		ck.healthySince[vm.Uid] = latest.Index
 	}
 }
 

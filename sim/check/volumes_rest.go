@@ -20,7 +20,7 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 
 	machine := w.LiveHost(volume.NodeId)
 	if machine != nil && machine.Volumes[volume.Uid] != nil {
-		return false
+		return w.hasEndedWithShrunkCopy(volume, machine.Volumes[volume.Uid])
 	}
 
 	switch volume.Status.GetPhase() {
@@ -31,6 +31,16 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 		return volume.AwaitsContent() && volume.Owner == "" && hasBrokenUpload
 	}
 	return false
+}
+
+// hasEndedWithShrunkCopy reports whether a volume is rightly lost, because the last copy of its replication has shrunk.
+// The leader may end the replication before that is reported.
+func (w *env) hasEndedWithShrunkCopy(volume *logv1.ClusterVolume, file *world.Volume) bool {
+	if volume.Replication != nil || file.Blocks == nil || !isLostVolume(volume) {
+		return false
+	}
+	fault, _ := file.Blocks.Fault()
+	return fault == logv1.FileFault_FILE_FAULT_SHRUNK && w.damage.isDamaged(file.Blocks)
 }
 
 // waitsForData reports whether a VM can't start until its owner has decided about a volume. The status must show a missing disk.

@@ -129,6 +129,23 @@ func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	}
 }
 
+// The leader may end the replication of a volume before the host has reported that its last copy has shrunk.
+func TestShrunkCopyStaysLostWhenItsReplicationEnds(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	replicated := ownVolume(rawFormat, 0)
+	replicated.Replication = &logv1.DesiredReplication{Generation: 1, Version: 7, Writer: true}
+	mustSucceed(t, s.Create(ownVolume(rawFormat, 5), fillWith("data")))
+	s.SetDesired(desiredList(replicated), 7)
+	beginSession := func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+		label.Session = &logv1.Incarnation{Generation: 1, Index: 7}
+		return label, nil
+	}
+	mustSucceed(t, blockserver.UpdateLabel(vfs.OS, s.dirOf(replicated.Uid), beginSession))
+
+	resize(t, s.DiskPath(replicated.Uid), 1<<20)
+	s.wantShrunk(ownVolume(rawFormat, 9), 1<<20)
+}
+
 func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	s.SetDesired(desiredList(desiredVolume("1-1", 8, rawFormat)), 1)

@@ -185,6 +185,7 @@ func isTiedByOtherVM(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVo
 // mayLeaveWithCopies reports whether a VM that waits for its host may lose its placement there, because of copies:
 //   - The host is confirmed off or removed, and another one has all its data.
 //   - The writer's file of a volume is lost, has failed or is on another host, or a user has requested a recovery.
+//   - The VM is stopped, and a volume has followed another VM.
 //   - The VM has begun to leave while another host had all its data.
 func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 	placement := vm.Placement
@@ -195,7 +196,7 @@ func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 	}
 
 	for _, hold := range vm.Volumes {
-		if w.mustLeaveVolume(hold, placement.NodeId) {
+		if w.mustLeaveVolume(hold, placement.NodeId) || w.hasFollowedOtherVM(hold, vm) {
 			return true
 		}
 		if placement.Leaving && w.Newest.Volumes[hold.Volume].GetReplication() != nil {
@@ -203,6 +204,20 @@ func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 		}
 	}
 	return false
+}
+
+// hasFollowedOtherVM reports whether a replicated volume has left the host of a stopped VM for another VM that should run.
+func (w *env) hasFollowedOtherVM(hold *logv1.VolumeHold, vm *logv1.VM) bool {
+	volume := w.Newest.Volumes[hold.Volume]
+	hasLeft := volume.GetReplication() != nil && volume.NodeId != vm.Placement.NodeId
+	if !hasLeft || !vm.Deallocated {
+		return false
+	}
+
+	isSameVolume := func(theirs *logv1.VolumeHold) bool { return theirs.Uid == hold.Uid }
+	return slices.ContainsFunc(world.SortedValues(w.Newest.VMs), func(other *logv1.VM) bool {
+		return other.Uid != vm.Uid && other.Run && slices.ContainsFunc(other.Volumes, isSameVolume)
+	})
 }
 
 // mustLeaveVolume reports whether a held volume could not be used on a host, at some time of the last entry.

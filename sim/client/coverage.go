@@ -75,6 +75,7 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.BackupResult.warning":           "Apply only stores it",
 	"blixard.log.v1.BackupSummary":                  "Apply only stores it, and the inventory leaves most fields out",
 	"blixard.log.v1.SavedVolume":                    "as BackupSummary",
+	"blixard.log.v1.SavedSystem":                    "it is in no log: package backup removes it from each summary for the inventory",
 	"blixard.log.v1.BackupActivity.read_bytes":      "Apply only stores it",
 	"blixard.log.v1.BackupActivity.session":         "the state fills it in",
 	"blixard.log.v1.Failure.time":                   "the state fills it in, not a host",

@@ -101,6 +101,7 @@ func (c *client) drawPod(name string) *blixardv1.VMSpec {
 		c.drawTies(container, containers)
 		if hasVolume {
 			container.Volumes = []*blixardv1.VolumeMount{{Volume: volumeOfPod(name), MountPoint: "/shared", Subpath: chance.Pick(r, "", "sub")}}
+			container.Volumes[0].Limit = chance.Pick(r, nil, nil, &blixardv1.DiskLimit{OpsPerSecond: 100 + r.Uint64N(100)})
 		}
 		containers = append(containers, container)
 	}

@@ -296,6 +296,9 @@ func drawVolumes(s *blixardv1.VMSpec, mark lot, always bool) {
 	isReadOnly := mark.from(16).oneIn(3) && !always
 	s.Volumes = []*blixardv1.VolumeMount{{Volume: VolumeNames[first], ReadOnly: isReadOnly}}
 	s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if mark.salted(110).oneIn(4) {
+		s.Volumes[0].Limit = &blixardv1.DiskLimit{BytesPerSecond: 10 * blixardv1.MiB}
+	}
 
 	if mark.from(48).oneIn(3) {
 		second := (first + 1) % len(VolumeNames)

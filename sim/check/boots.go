@@ -57,7 +57,8 @@ func (ck *bootsChecker) onEntry(w *env, latest *newest.State) {
 // bootMismatch describes a status that lacks the newest report of its guest or hides it, or returns "".
 func bootMismatch(vm *logv1.VM, guest *world.Guest) string {
 	status := vm.GetStatus()
-	isUp := guest.Boot == nil || (guest.Boot.State == logv1.BootState_BOOT_STATE_BOOTED && len(guest.Boot.FailedUnits) == 0)
+	isDegraded := len(guest.Boot.GetFailedUnits()) > 0 || len(guest.Boot.GetMissingAddresses()) > 0
+	isUp := guest.Boot == nil || (guest.Boot.State == logv1.BootState_BOOT_STATE_BOOTED && !isDegraded)
 	isShownAsUp := vocab.ReasonOf(status) == vocab.Running
 	isRunning := !vm.Paused && status.GetPhase() == logv1.Phase_PHASE_RUNNING
 	hasWrongReason := isRunning && isShownAsUp != isUp

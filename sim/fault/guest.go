@@ -3,6 +3,7 @@ package fault
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -223,27 +224,26 @@ func (f GuestIll) inject(w *target) bool {
 
 // GuestBootChange makes a NixOS guest enter emergency mode, report a failed unit that may recover, or reboot
 // within its hypervisor. State is a BootState. The fault hits the first such guest from a machine on.
-type GuestBootChange struct{ Node, State world.Number }
+// With Offline 1, a guest on a routed network reports its addresses as missing, in place of the unit.
+type GuestBootChange struct {
+	Node, State world.Number
+	Offline     int
+}
 
 func (GuestBootChange) draw(d drawer) Fault {
-	return GuestBootChange{d.drawNode(), world.Number(1 + d.IntN(3))}
+	return GuestBootChange{d.drawNode(), world.Number(1 + d.IntN(3)), d.IntN(2)}
 }
 
 func (f GuestBootChange) inject(w *target) bool {
-	report := &logv1.BootReport{State: logv1.BootState(f.State)}
-	isReboot := report.State == logv1.BootState_BOOT_STATE_BOOTING
-	if !isReboot {
-		report.FailedUnits = []string{fmt.Sprintf("u%d.service", w.Now)}
-	}
-
 	count := len(w.Machines)
 	first := int(f.Node) - 1 + count // not negative, even for n0
 	for i := range count {
 		for _, guest := range w.Machines[(first+i)%count].Guests {
+			report := f.reportOf(guest, w.Now)
 			if !guest.ReportBoot(report) {
 				continue
 			}
-			if isReboot {
+			if report.State == logv1.BootState_BOOT_STATE_BOOTING {
 				guest.FinishBootLater()
 			}
 			if report.State == logv1.BootState_BOOT_STATE_BOOTED {
@@ -253,6 +253,25 @@ func (f GuestBootChange) inject(w *target) bool {
 		}
 	}
 	return false
+}
+
+// reportOf returns what a guest reports after the fault.
+func (f GuestBootChange) reportOf(guest *world.Guest, now int64) *logv1.BootReport {
+	report := &logv1.BootReport{State: logv1.BootState(f.State)}
+	if report.State == logv1.BootState_BOOT_STATE_BOOTING {
+		return report
+	}
+
+	for _, nic := range guest.Nets {
+		address, _, hasAddress := strings.Cut(nic.Address, "/")
+		if f.Offline == 1 && hasAddress && nic.Bridge == "" {
+			report.MissingAddresses = append(report.MissingAddresses, address)
+		}
+	}
+	if len(report.MissingAddresses) == 0 {
+		report.FailedUnits = []string{fmt.Sprintf("u%d.service", now)}
+	}
+	return report
 }
 
 // someShim returns the n-th running shim of a machine, modulo their number, or nil.

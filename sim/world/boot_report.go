@@ -40,7 +40,7 @@ func (g *Guest) FinishBootLater() {
 	})
 }
 
-// MayRecoverLater has the failed units of every second guest recover, in the time and under the conditions of a boot.
+// MayRecoverLater has every second guest lose its failed units and get its addresses, in the time and under the conditions of a boot.
 func (g *Guest) MayRecoverLater() {
 	if chance.Scramble(g.Memory)%2 == 0 {
 		g.FinishBootLater()

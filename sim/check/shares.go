@@ -184,6 +184,12 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 		if granter := accepted.GetCreateVm().GetShareNodeId(); granter != 0 && change.Old == nil {
 			ck.usedOn[vm.Uid] = shareHostOf(w, granter)
 		}
+		for _, restored := range accepted.GetRestoreBackup().GetVms() {
+			isCreated := restored.Name == vm.Name && change.Old == nil
+			if isCreated && latest.Nodes[restored.ShareNodeId].GetHost() != nil {
+				ck.usedOn[vm.Uid] = shareHostOf(w, restored.ShareNodeId)
+			}
+		}
 
 		oldHost := latest.Nodes[change.Old.GetShareNodeId()]
 		isHostRemoved := oldHost.GetHost() == nil || oldHost.Lost

@@ -99,6 +99,9 @@ func (r *backupRestore) plan(saved savedVM) {
 		r.op.Vms = append(r.op.Vms, vm)
 	}
 	r.stage = &logv1.StageVolumesOp{Host: r.w.Newest.VMs[vm.Name].GetPlacement().GetNode(), Beside: vm.Generation.Spec}
+	if r.stage.Host == "" {
+		r.stage.Host = r.w.Newest.Nodes[vm.ShareNodeId].GetName()
+	}
 	if r.choice.IntN(10) == 0 {
 		r.stage.Host = chance.Pick(r.choice, r.w.Machines...).NodeName
 	}
@@ -130,6 +133,9 @@ func (r *backupRestore) restoredVM(saved *logv1.VM) *logv1.RestoredVM {
 	vm.ExistingPaths = vmspec.DataPaths(saved.Spec, saved.Runner)
 	if r.choice.IntN(2) == 0 { // otherwise the state must refuse a share that has been imported since
 		vm.ReuseOriginals = vmspec.DataPaths(saved.Spec, nil)
+	}
+	if r.choice.IntN(3) > 0 { // otherwise no host is known to have the paths, as in another cluster
+		vm.ShareNodeId = saved.ShareNodeId
 	}
 	if r.op.Temporary {
 		vm.Name = fmt.Sprint(generatedPrefix, "check-", r.session)

@@ -575,6 +575,13 @@ func Pods(c *Config) {
 		mix.Safety = 3 * time.Minute
 		mix.Drill = chance.Pick(r, drill.Deploy, drill.Blackout)
 	}
+
+	// A backup has a failed job only if many fail, and if users leave them so for a while.
+	if mix.BackupRestores && mix.ContainerFails >= 0.1 {
+		mix.ContainerFails = 0.5
+		mix.Think = 4 * time.Second
+		mix.Safety = 3 * time.Minute
+	}
 }
 
 // ScheduledBackups takes backups of VMs with volumes. A quarter of the seeds restore the cluster meanwhile.

@@ -72,9 +72,11 @@ func (r *backupRestore) takeBackup() {
 		return
 	}
 
-	// A pod has more to lose than its disks once a job has finished.
+	// A pod has more to lose than its disks once a job has finished, above all if the job has failed.
 	hasFinishedJob := func(vm *logv1.VM) bool { return slices.ContainsFunc(vm.DesiredContainers, record.IsRunFinished) }
-	if i := slices.IndexFunc(vms, hasFinishedJob); i >= 0 {
+	if i := slices.IndexFunc(vms, hasFailedJob); i >= 0 {
+		vms = append(vms, slices.Repeat(vms[i:i+1], 2*len(vms))...)
+	} else if i := slices.IndexFunc(vms, hasFinishedJob); i >= 0 {
 		vms = append(vms, vms[i], vms[i])
 	}
 
@@ -86,6 +88,11 @@ func (r *backupRestore) takeBackup() {
 	}
 	r.backups = append(r.backups, saved)
 	r.backups = r.backups[max(0, len(r.backups)-keptBackups):]
+}
+
+// hasFailedJob reports whether a container of a pod has finished with another exit code than 0.
+func hasFailedJob(vm *logv1.VM) bool {
+	return slices.ContainsFunc(vm.DesiredContainers, func(c *logv1.DesiredContainer) bool { return record.IsRunFinished(c) && c.ExitCode != 0 })
 }
 
 // plan draws the restore of a VM in place, of only its named volumes, or of a temporary duplicate.
@@ -275,6 +282,11 @@ func (r *backupRestore) await(holds func() bool, then func()) {
 	if holds() || r.choice.IntN(25) == 0 {
 		then()
 		return
+	}
+
+	// Users usually restart a failed job before this restore has ended.
+	if slices.ContainsFunc(world.SortedValues(r.w.Newest.VMs), hasFailedJob) {
+		r.takeBackup()
 	}
 
 	r.w.RunLater(int64(time.Second), func() {

@@ -42,7 +42,7 @@ var profiles = []profile{
 	{"shims", 3, aboutHosts(failingShims)},
 	{"restarts", 2, aboutHosts(restarts)},
 	{"nixos", 2, aboutHosts(nixosSystems)},
-	{"switches", 1, aboutHosts(switches)},
+	{"switches", 2, aboutHosts(switches)},
 	{"migrating", 3, aboutHosts(migrationsAmongFaults)},
 	{"drains", 2, aboutHosts(drains)},
 	{"memory", 1, aboutHosts(memoryClaims)},

@@ -148,6 +148,7 @@ var baseRates = world.Rates{
 
 	BuildFails:    0.05,
 	BuildSlow:     0.05,
+	SwitchFails:   0.05,
 	NixCollects:   0.1,
 	VolumeFull:    0.1,
 	VolumeGone:    0.1,
@@ -356,6 +357,7 @@ func (m *Mix) drawRates(seed uint64) {
 	m.FreezerFails = drawRate(stream("freezers fail"), 0.2)
 	m.ShareFails = 0.1 + 0.4*stream("shares fail").Float64()
 	m.TemplateFails = 0.2 + 0.4*stream("template fails").Float64()
+	m.SwitchFails = 0.2 + 0.3*stream("switches fail").Float64()
 }
 
 // drawWorkload draws which features the clients use, and how often.

@@ -89,6 +89,7 @@ type Rates struct {
 
 	// Builds and files.
 	BuildFails, BuildSlow            float64
+	SwitchFails                      float64 // a guest does not activate its new system
 	NixCollects                      float64 // Nix collects garbage right after a build
 	VolumeFull, DiskGone, VolumeGone float64
 	SnapshotFails                    float64 // also restores, loads and transfers

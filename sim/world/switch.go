@@ -64,7 +64,7 @@ func (g *Guest) recordSwitch(a *logv1.Assignment) {
 	m.NotifyChange(dir)
 
 	g.whenReachable(func() {
-		if _, fails := m.w.DrawFailpoint("SwitchFails", m.Place(), m.w.Rates.BuildFails, 0, 0); fails {
+		if _, fails := m.w.DrawFailpoint("SwitchFails", m.Place(), m.w.Rates.SwitchFails, 0, 0); fails {
 			dir.SwitchError = "the guest runs " + g.System()
 			m.NotifyChange(dir)
 			return

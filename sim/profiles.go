@@ -46,7 +46,7 @@ var profiles = []profile{
 	{"migrating", 3, aboutHosts(migrationsAmongFaults)},
 	{"drains", 2, aboutHosts(drains)},
 	{"memory", 1, aboutHosts(memoryClaims)},
-	{"containers", 1, aboutHosts(Containers)},
+	{"containers", 1, aboutHosts(slowContainers)},
 	{"pods", 2, aboutHosts(Pods)},
 	{"deploys", 3, aboutHosts(Deploys)},
 	{"dependencies", 1, aboutHosts(Dependencies)},

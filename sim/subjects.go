@@ -326,6 +326,14 @@ func Imports(c *Config) {
 	mix.Weights["Clog"] = 2
 }
 
+// slowContainers is Containers with slower users and fewer faults. Otherwise few VMs would run when a new kernel arrives.
+func slowContainers(c *Config) {
+	Containers(c)
+	c.Mix.Think = 2 * time.Second
+	c.Mix.Every = 15 * time.Second
+	c.Mix.Safety = 5 * time.Minute
+}
+
 // networks has services whose ports and addresses change their owners, while routers miss updates.
 func networks(c *Config) {
 	c.useTenants("service", "port", "port", "network", "health")

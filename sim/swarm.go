@@ -145,6 +145,7 @@ var baseRates = world.Rates{
 	StreamBreaks: 0.03,
 	StreamEnds:   0.03,
 	EndFails:     0.05,
+	KernelFails:  0.05,
 
 	BuildFails:    0.05,
 	BuildSlow:     0.05,
@@ -357,6 +358,7 @@ func (m *Mix) drawRates(seed uint64) {
 	m.FreezerFails = drawRate(stream("freezers fail"), 0.2)
 	m.ShareFails = 0.1 + 0.4*stream("shares fail").Float64()
 	m.TemplateFails = 0.2 + 0.4*stream("template fails").Float64()
+	m.KernelFails = 0.1 + 0.15*stream("kernels fail").Float64()
 	m.SwitchFails = 0.2 + 0.3*stream("switches fail").Float64()
 }
 

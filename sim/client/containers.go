@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Some clients pull container images and run VMs with them. As with explorers, all checkers except
@@ -41,13 +42,15 @@ func (c *client) drawContainerOp(name string) proto.Message {
 		return c.beginPull(tag)
 	case draw < 8:
 		return &logv1.SetKernelOp{Kernel: c.drawKernel()}
-	case draw >= 53:
-		return &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: c.drawKernelVersion()}}
+	case draw >= 53: // half of these remove the pin, because a pinned cluster gives no VM a new kernel
+		return &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: chance.Pick(r, "", c.drawKernelVersion())}}
 	case draw < 10:
 		return &logv1.DeleteImageOp{Name: chance.Pick(r, "app:2", "sha256:"+imageFile(0).Digest)}
 
 	case vm == nil:
 		return &logv1.CreateVMOp{Name: name, Spec: c.drawContainer(tag)}
+	case draw < 24 && c.runsOldKernel(vm): // otherwise few starts would try a new kernel
+		return &logv1.PowerOp{Name: name, Run: true, Restart: true}
 	case draw < 12:
 		return &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
 	case draw < 16:
@@ -75,6 +78,16 @@ func (c *client) drawContainerOp(name string) proto.Message {
 	restart := r.IntN(2) == 0
 	earlier := r.Uint32N(vm.SpecGeneration)
 	return &logv1.RollbackVMOp{Name: name, Restart: restart, SpecGeneration: chance.Pick(r, 0, earlier)}
+}
+
+// runsOldKernel reports whether a VM without a pin runs with another kernel than the current one.
+func (c *client) runsOldKernel(vm *logv1.VM) bool {
+	view := c.w.View()
+	if view == nil || vm.Spec.KernelVersion != "" || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING {
+		return false
+	}
+	kernels := view.Kernels()
+	return len(kernels) > 0 && bootspec.KernelID(kernels[0]) != bootspec.KernelIDOf(vm.Spec)
 }
 
 func (c *client) drawKernel() *logv1.GuestKernel {

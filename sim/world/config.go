@@ -85,6 +85,7 @@ type Rates struct {
 	StreamSlow, StreamBreaks, StreamEnds       float64
 	EndFails                                   float64 // a Kill or Remove fails or is slow
 	ShareFails                                 float64 // virtiofsd fails, or a shared path is unavailable
+	KernelFails                                float64 // each step of a start with a new kernel: see kernel.go
 	TemplateFails                              float64 // a start from a template fails
 
 	// Builds and files.

@@ -15,9 +15,6 @@ import (
 //   - The kernel panics (KernelPanics).
 //   - The hypervisor runs, but the agent never responds (AgentHangs).
 
-// newKernelFaults is how many times more likely than a failed build a panic or a hang is, because new kernels are rare.
-const newKernelFaults = 2
-
 // dirKernel is what the record of an attempt has about its kernel.
 type dirKernel struct {
 	// Kernel is the bootspec.KernelID of the files that the attempt has got, or "" if it has no containers.
@@ -45,7 +42,7 @@ func (m *Machine) failsWithNewKernel(failpoint string, a vmm.Action) bool {
 	if !a.Assignment.GetHasFallbackKernel() {
 		return false
 	}
-	_, fails := m.w.DrawFailpoint(failpoint, m.Place(), m.w.Rates.BuildFails, 0, 0)
+	_, fails := m.w.DrawFailpoint(failpoint, m.Place(), m.w.Rates.KernelFails, 0, 0)
 	return fails
 }
 
@@ -57,7 +54,7 @@ func (g *Guest) drawKernelFaults() (panics bool) {
 	}
 
 	m := g.Machine
-	rate := newKernelFaults * m.w.Rates.BuildFails
+	rate := 2 * m.w.Rates.KernelFails // fewer starts get this far
 	if after, ok := m.w.DrawFailpoint("KernelPanics", m.Place(), rate, 0, 2*time.Second); ok {
 		dir.Reason = vocab.Panicked
 		g.Exits = true

@@ -169,6 +169,7 @@ func leaseChanges(c *Config) {
 	mix.Every = 6 * time.Second
 	mix.Weights = map[string]int{"Restart": 4, "Isolate": 3, "Settle": 2 * r.IntN(2), "Crash": 1, "Outage": 1, "ShimPause": 1, "Reboot": 1}
 	mix.Drill = chance.Pick(r, "restart", "restart", "planned", "outage", "failover", "election", "settings")
+	c.addSingleCrashes(crashpoint.Action[vmm.Rebind])
 }
 
 // fences has hosts that return just when they are given up, that only send, or that exist twice.

@@ -41,6 +41,7 @@ var profiles = []profile{
 
 	{"shims", 3, aboutHosts(failingShims)},
 	{"restarts", 2, aboutHosts(restarts)},
+	{"templates", 1, aboutHosts(templates)},
 	{"nixos", 2, aboutHosts(nixosSystems)},
 	{"switches", 2, aboutHosts(switches)},
 	{"migrating", 3, aboutHosts(migrationsAmongFaults)},

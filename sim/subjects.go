@@ -285,6 +285,12 @@ func restarts(c *Config) {
 	mix.Weights = map[string]int{"GuestCrash": 10, "GuestReboot": 6, "GuestSick": 2, "Crash": 2, "Restart": 1}
 }
 
+// templates is Templates with both crashes at the saving of a template, which the bias enables only in some seeds.
+func templates(c *Config) {
+	Templates(c)
+	c.addSingleCrashes(crashpoint.TemplateSaved)
+}
+
 // nixosSystems has NixOS VMs that are updated, rolled back and restored, while builds fail and Nix collects garbage.
 func nixosSystems(c *Config) {
 	c.useTenants("system", "system", "system", "secret", "snapshot")

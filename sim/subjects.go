@@ -282,7 +282,7 @@ func restarts(c *Config) {
 	mix.EarlyExit = 0.3
 	mix.Every = time.Second
 	mix.Longest = 3 * time.Second
-	mix.Weights = map[string]int{"GuestCrash": 10, "GuestReboot": 6, "GuestSick": 2, "Crash": 2, "Restart": 1}
+	mix.Weights = map[string]int{"GuestCrash": 10, "GuestReboot": 6, "GuestSick": 2, "GuestIll": 1, "Crash": 2, "Restart": 1}
 }
 
 // templates is Templates with both crashes at the saving of a template, which the bias enables only in some seeds.

@@ -30,7 +30,7 @@ var profiles = []profile{
 
 	{"consensus", 2, aboutServers(consensus)},
 	{"voting", 2, aboutServers(votes)},
-	{"relocating", 1, aboutServers(Relocating)},
+	{"relocating", 2, aboutServers(Relocating)},
 	{"leases", 2, aboutServers(leaseChanges)},
 	{"fences", 2, aboutServers(fences)},
 	{"outlasting", 1, aboutServers(outlasting)},

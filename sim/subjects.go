@@ -187,6 +187,7 @@ func fences(c *Config) {
 	for _, name := range []string{"SlowCommit", "Unanswered", "Clone", "Confirmed", "Echo", "Clog", "Readdress", "Evict", "BrokenShutdown", "DatabaseLost"} {
 		mix.Weights[name] = r.IntN(3)
 	}
+	mix.Weights[chance.Pick(r, "Namesake", "Corrupt")] = 3
 }
 
 // outlasting has guests with the long lease that outlast the fence of their host. Meanwhile users change their leases, and

@@ -272,6 +272,15 @@ func failingShims(c *Config) {
 	mix.Longest = 20 * time.Second
 	mix.Weights = map[string]int{"Outage": 3, "AllCrash": 8, "ShimPause": 1}
 	mix.Weights["FreezerBroken"] = chance.Pick(chance.Stream(c.Seed, "broken freezers"), 0, 4)
+
+	// Only a process VM can survive its shim, and only the ordinary clients have those. The other faults stay as frequent.
+	if mix.Uncontained {
+		mix.Clients = 2
+		mix.Names = 16
+		mix.Orphan = 1
+		mix.Every = 4 * time.Second
+		mix.Weights["ShimKill"] = 24
+	}
 }
 
 // restarts has guests that crash and reboot under each policy, while their daemons restart too.

@@ -392,6 +392,7 @@ func snapshots(c *Config) {
 	c.useTenants("snapshot", "snapshot", "snapshot", "volume", "policy")
 	c.Mix.Meddlers = 1
 	c.Mix.Think = 500 * time.Millisecond
+	c.addSingleCrashes(crashpoint.SnapshotSaved)
 }
 
 // drains empties and reboots the hosts of replicas, some of which are unhealthy or can't move.

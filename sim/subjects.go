@@ -435,6 +435,7 @@ func migrationsAmongFaults(c *Config) {
 		}
 	}
 	c.addSingleCrashes(crashpoint.HandOver)
+	c.addSingleCrashes(crashpoint.Action[vmm.TakeOver])
 	if r.IntN(2) == 0 { // so that the states of a move last
 		mix.Drop = 0.1
 		mix.Late = 0.1

@@ -27,8 +27,25 @@ var clusterSituations = []Situation{
 		"access: a range of ports reaches into those of a project", "access: a spec writes the volume of a VM that reaches its host"),
 	reaches(stopAllDaemons, sim.Config{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}},
 		"networks: a floating address stays on a host from before a restore"),
+	reaches(routerReturnsWithoutQuorum, sim.Config{}, "networks: a host without a lease takes a floating address"),
 	reaches(acceptClaimedAddress, twoHosts, "networks: an admin accepts a new address of a node"),
 	reaches(twoServersLeave, fiveServers, "access: a former server presents its old endorsement"),
+}
+
+// The holder of a floating address is the last machine that is on, and its router is down until the address has expired.
+func routerReturnsWithoutQuorum(s *sim.Story) {
+	holder := addAddress(s)
+	s.Wait(5 * time.Second)
+	for _, other := range machinesExcept(s, holder) {
+		other.PowerOff()
+	}
+	s.Inject(fault.RouterCrash{Node: holder.Number(), For: 20 * time.Second})
+
+	holds := func() bool { return holder.Floating.Holds(floatingAddress) }
+	s.Until("the address has expired", 15*time.Second, func() bool { return !holds() })
+	s.Until("the host holds the address again", 30*time.Second, holds)
+	s.Heal()
+	s.CheckEnd()
 }
 
 // A host gets a new address, which the other hosts close to their guests only after an admin has accepted it.

@@ -131,7 +131,9 @@ func (d *Daemon) scheduleAction(actions *actionQueue) {
 		slow, _ := w.DrawFailpoint("RemoveSlow", m.Place(), w.Rates.EndFails, time.Second, 10*time.Second)
 		after += int64(slow)
 	}
-	d.scheduleAt(w.Now+after, queued{kind: evAction, ref: actions})
+
+	// As in the executor, the action waits for earlier Extends, which may delete or create its lease page.
+	d.scheduleAt(max(w.Now+after, d.extendedAt), queued{kind: evAction, ref: actions})
 }
 
 // finishAction reports the current action of a VM as done, if it has this id, and schedules the next

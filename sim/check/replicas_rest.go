@@ -185,7 +185,7 @@ func isTiedByOtherVM(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVo
 // mayLeaveWithCopies reports whether a VM that waits for its host may lose its placement there, because of copies:
 //   - The host is confirmed off or removed, and another one has all its data.
 //   - The writer's file of a volume is lost, has failed or is on another host, or a user has requested a recovery.
-//   - The VM is stopped, and a volume has followed another VM.
+//   - The VM is stopped, and a volume has followed the failover of another VM.
 //   - The VM has begun to leave while another host had all its data.
 func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 	placement := vm.Placement
@@ -206,17 +206,18 @@ func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 	return false
 }
 
-// hasFollowedOtherVM reports whether a replicated volume has left the host of a stopped VM for another VM that should run.
+// hasFollowedOtherVM reports whether a replicated volume has left the lost host of a stopped VM, in the failover of another VM.
 func (w *env) hasFollowedOtherVM(hold *logv1.VolumeHold, vm *logv1.VM) bool {
 	volume := w.Newest.Volumes[hold.Volume]
 	hasLeft := volume.GetReplication() != nil && volume.NodeId != vm.Placement.NodeId
-	if !hasLeft || !vm.Deallocated {
+	isHostLost := w.Newest.Nodes[vm.Placement.NodeId].GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
+	if !hasLeft || !isHostLost || !vm.Deallocated {
 		return false
 	}
 
 	isSameVolume := func(theirs *logv1.VolumeHold) bool { return theirs.Uid == hold.Uid }
 	return slices.ContainsFunc(world.SortedValues(w.Newest.VMs), func(other *logv1.VM) bool {
-		return other.Uid != vm.Uid && other.Run && slices.ContainsFunc(other.Volumes, isSameVolume)
+		return other.Uid != vm.Uid && !other.Deallocated && slices.ContainsFunc(other.Volumes, isSameVolume)
 	})
 }
 

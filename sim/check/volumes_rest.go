@@ -36,7 +36,9 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 // hasEndedWithShrunkCopy reports whether a volume is rightly lost, because the last copy of its replication has shrunk.
 // The leader may end the replication before that is reported.
 func (w *env) hasEndedWithShrunkCopy(volume *logv1.ClusterVolume, file *world.Volume) bool {
-	if volume.Replication != nil || file.Blocks == nil || !isLostVolume(volume) {
+	isOnlyFile := volume.Replication == nil && len(volume.Copies) == 0
+	isShownAsShrunk := isLostVolume(volume) && volume.Status.Fault == logv1.FileFault_FILE_FAULT_SHRUNK
+	if !isOnlyFile || !isShownAsShrunk || file.Blocks == nil {
 		return false
 	}
 	fault, _ := file.Blocks.Fault()

@@ -155,6 +155,7 @@ func TestDrainWaitsForReplicaWhoseHostGetsNoLease(t *testing.T) {
 
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantLeaving("web-1", false)
+	s.wantMove("web-1", fields{"Step": stepBlocked, "AwaitedReplica": "web-2"})
 
 	s.suspect("bee", false)
 	s.wantLeaving("web-1", true)

@@ -53,7 +53,7 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 
 	// A host whose lease has lapsed is suspect, but its reports still arrive.
 	if host.Host.Lapsed {
-		return showDiskHang(showAsFallback(vm), host)
+		return showDiskHang(showReplicasDown(vm), host)
 	}
 
 	whyRefused := s.Refused(host)
@@ -63,14 +63,12 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 	return s.showUnreachable(vm, host, whyRefused)
 }
 
-// showAsFallback takes the replicas in a VM out of service, because a suspect host gets connections only as a last resort.
-func showAsFallback(vm *logv1.VM) *logv1.VM {
-	const fallback = logv1.ReplicaState_REPLICA_STATE_FALLBACK
-
+// showReplicasDown takes the replicas in a VM out of service, because a suspect host gets connections only as a last resort.
+func showReplicasDown(vm *logv1.VM) *logv1.VM {
 	vm = clone(vm)
-	vm.Status.Replica = min(vm.Status.Replica, fallback)
+	vm.Status.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
 	for _, container := range vm.Status.Containers {
-		container.Replica = min(container.Replica, fallback)
+		container.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
 	}
 	return vm
 }

@@ -285,7 +285,8 @@ func (r *backupRestore) await(holds func() bool, then func()) {
 	}
 
 	// Users usually restart a failed job before this restore has ended.
-	if slices.ContainsFunc(world.SortedValues(r.w.Newest.VMs), hasFailedJob) {
+	isSaved := func(saved savedVM) bool { return hasFailedJob(saved.vm) }
+	if !slices.ContainsFunc(r.backups, isSaved) && slices.ContainsFunc(world.SortedValues(r.w.Newest.VMs), hasFailedJob) {
 		r.takeBackup()
 	}
 

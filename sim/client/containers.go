@@ -49,7 +49,7 @@ func (c *client) drawContainerOp(name string) proto.Message {
 
 	case vm == nil:
 		return &logv1.CreateVMOp{Name: name, Spec: c.drawContainer(tag)}
-	case draw < 24 && c.runsOldKernel(vm): // otherwise few starts would try a new kernel
+	case draw < 37 && draw%2 == 0 && c.runsOldKernel(vm): // otherwise few starts would try a new kernel
 		return &logv1.PowerOp{Name: name, Run: true, Restart: true}
 	case draw < 12:
 		return &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}

@@ -24,7 +24,7 @@ type rootsChecker struct {
 	harmed map[string]bool
 	// built has the derivations whose build the cluster has ever recorded.
 	built map[string]bool
-	// stale has the roots that the cluster had already dropped when a VM with their path was created. Their hosts had not heard of that yet.
+	// stale has the roots that the cluster had already dropped when a VM got a spec with their path. Their hosts had not heard of that yet.
 	stale map[staleRoot]bool
 	// dropped has the paths that machines kept without a root in the last followed state. Its keys have no uid.
 	dropped map[staleRoot]bool
@@ -128,15 +128,13 @@ func (ck *rootsChecker) onState(w *env, e world.StateFollowed) {
 
 	maps.DeleteFunc(ck.harmed, func(path string, _ bool) bool { return w.hasTwoTrueHolders(e.State, path) })
 	for _, change := range w.Newest.ChangedVMs {
-		if change.Old == nil && change.New != nil {
-			ck.findStaleRoots(w, e.State, change.New)
-		}
 		for _, earlier := range e.State.History(change.Name) {
 			ck.recordBuild(earlier.Spec, earlier.Runner)
 		}
 
 		isNewSpec := change.Old.GetUid() != change.New.GetUid() || change.Old.GetSpecGeneration() != change.New.GetSpecGeneration()
 		if vm := e.State.VM(change.Name); vm != nil && isNewSpec {
+			ck.findStaleRoots(w, e.State, vm)
 			w.checkRootAtSource(e.State, vm)
 		}
 	}
@@ -157,12 +155,12 @@ func (ck *rootsChecker) findDroppedRoots(w *env, state *cluster.State) {
 	}
 }
 
-// findStaleRoots notes the roots of a new VM that were dropped before its entry. That entry itself must not drop any.
-func (ck *rootsChecker) findStaleRoots(w *env, state *cluster.State, created *logv1.VM) {
-	for _, path := range pathsOf(created.Spec, created.Runner) {
+// findStaleRoots notes the roots of a new spec that were dropped before its entry. That entry itself must not drop any.
+func (ck *rootsChecker) findStaleRoots(w *env, state *cluster.State, vm *logv1.VM) {
+	for _, path := range pathsOf(vm.Spec, vm.Runner) {
 		for _, m := range w.Machines {
 			if ck.dropped[staleRoot{host: m.ID, path: path}] && state.Root(m.ID, path) == nil {
-				ck.stale[staleRoot{host: m.ID, uid: created.Uid, path: path}] = true
+				ck.stale[staleRoot{host: m.ID, uid: vm.Uid, path: path}] = true
 			}
 		}
 	}
@@ -223,7 +221,7 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 		wasDroppedEarlier := ck.stale[staleRoot{host: e.Machine.ID, uid: vm.Uid, path: e.Path}]
 		wasNamed := vm.SpecRevision <= e.Revision && !ck.built[e.Path]
 		isLost := wasNamed && !isElsewhere && !ck.harmed[e.Path]
-		if !isLost || w.Excuses(exemption.RootDroppedBeforeVM, wasDroppedEarlier) {
+		if !isLost || w.Excuses(exemption.RootDroppedBeforeSpec, wasDroppedEarlier) {
 			return true
 		}
 

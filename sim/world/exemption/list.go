@@ -449,11 +449,11 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
 	})
-	RootDroppedBeforeVM = add(Exemption{
-		Name:     "RootDroppedBeforeVM",
-		Excuses:  "A host releases the last copy of a path that a new VM names, because the cluster had dropped that root before the VM's entry.",
+	RootDroppedBeforeSpec = add(Exemption{
+		Name:     "RootDroppedBeforeSpec",
+		Excuses:  "A host releases the last copy of a path that a new spec names, because the cluster had dropped that root before the spec's entry.",
 		Page:     "spec/nix.md",
-		Sentence: "A new VM does not take back the release of a path on a host that it does not need.",
+		Sentence: "A new VM or spec does not take back the release of a path on a host that the VM does not need.",
 	})
 	RootDroppedBeforeRestore = add(Exemption{
 		Name:     "RootDroppedBeforeRestore",

@@ -19,7 +19,7 @@ func (u *Unit) buildingMessage() string {
 type buildState struct {
 	id        uint64        // ID of the Build in progress, or 0
 	spec      spec          // spec of the newest Build
-	cancelled bool          // a Kill was issued to cancel it
+	cancelled bool          // a Kill was issued while it was in progress
 	builtSpec spec          // spec of the newest successful Build
 	runner    *logv1.Runner // the result of that Build
 	failed    failedBuilds
@@ -125,7 +125,6 @@ func (u *Unit) cancelBuild(c Context) *Action {
 	if u.build.cancelled {
 		return nil
 	}
-	u.build.cancelled = true
 	return u.newAction(c, Kill)
 }
 
@@ -138,7 +137,8 @@ func (u *Unit) finishBuild(now int64, d Done) {
 
 	switch {
 	case cancelled:
-		if u.Seen.Liveness != Alive {
+		showsExit := u.status.phase == logv1.Phase_PHASE_STOPPED || u.status.phase == logv1.Phase_PHASE_FAILED
+		if u.Seen.Liveness != Alive && !showsExit {
 			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Cancelled, "the build or download was cancelled")
 		}
 	case d.Err == "":

@@ -29,6 +29,36 @@ func TestGuestRunsUntilItsNewKernelIsFetched(t *testing.T) {
 	r.wantActions(Stop)
 }
 
+// The cluster would blame the new kernel for a build message.
+func TestKillOfGuestDoesNotFailTheFetchOfItsNewKernel(t *testing.T) {
+	r := runningRig(t)
+	r.Want.Kernel = "new"
+	r.restartVM()
+	r.wantActions(Build)
+
+	r.stopVM()
+	r.wantActions(Stop)
+	r.finishAction(Stop, "")
+	r.wantActionsAfter(r.stopDeadline-r.now, Kill)
+	r.finishAction(Build, "cancelled")
+	wantEqual(t, r.Observation().BuildMessage, "")
+}
+
+func TestCancelledBuildKeepsTheStatusOfTheEndedGuest(t *testing.T) {
+	r := runningRig(t)
+	r.updateSpec()
+	r.wantActions(Build)
+
+	r.stopVM()
+	r.wantActions(Stop)
+	r.finishAction(Stop, "")
+	r.wantActionsAfter(r.stopDeadline-r.now, Kill)
+	r.endGuest(&Exit{137, "Killed", "by a signal"})
+	r.wantActions()
+	r.finishAction(Build, "cancelled")
+	wantEqual(t, r.Observation().Reason, string(vocab.Stopped))
+}
+
 func TestNewKernelThatHangsIsKilled(t *testing.T) {
 	r := newKernelRig(t)
 	r.wantActionsAfter(bootTimeout+catchUpTime, Kill)

@@ -1127,7 +1127,7 @@ func TestEndKillsVMAndKeepsFiles(t *testing.T) {
 	r.plan = r.End
 	r.wantActions(Kill)
 	r.endGuest(nil)
-	r.wantActions(Kill) // for the Build
+	r.wantActions() // that Kill has also ended the Build
 	r.wantStatus(stopped, "Stopped", "was stopped")
 	r.finishAction(Build, "cancelled")
 	r.wantNoMoreActions()

@@ -214,7 +214,6 @@ func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	}
 
 	u.startCancelledAt = now
-	u.build.cancelled = u.build.id != 0 // the Kill also ends a Build
 	return u.newAction(c, Kill)
 }
 

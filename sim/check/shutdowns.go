@@ -34,6 +34,16 @@ type stopID struct {
 type nodeShutdown struct {
 	daemon uint64
 	idle   time.Duration // for how long the daemon has run since it has reported a VM
+	// allowance is what the slowest voter of which the node has heard meanwhile adds to each wait (docs/spec/leases.md).
+	allowance time.Duration
+}
+
+// noteSlowDisks raises the allowance to four writes of each disk, and to at most 10 s.
+func (s *nodeShutdown) noteSlowDisks(disks []*logv1.SlowDisk) {
+	for _, disk := range disks {
+		writes := 4 * time.Duration(disk.WriteMs) * time.Millisecond
+		s.allowance = max(s.allowance, min(writes, 10*time.Second))
+	}
 }
 
 const (
@@ -41,7 +51,7 @@ const (
 	endsInTime     = "a shutdown does not wait for a quorum"
 	isNoFailure    = "a shutdown is not a failure"
 	movesWhatItMay = "a shutdown moves only VMs without data"
-	// lastReportsLimit is how long a node without guests may delay its shutdown, by its own clock.
+	// lastReportsLimit is how long a node without guests may delay its shutdown, by its own clock, if no disk is slow.
 	lastReportsLimit = 13 * time.Second
 )
 
@@ -83,6 +93,11 @@ func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, 
 		}
 	}
 
+	progress.noteSlowDisks(daemon.Node.Status().SlowDisks)
+	if received, ok := in.(core.Receive); ok {
+		progress.noteSlowDisks(received.Envelope.GetSlowDisks())
+	}
+
 	status := daemon.Node.Status().Shutdown
 	if status.Done && slices.ContainsFunc(machine.Dirs.Values(), (*world.Dir).HasProcess) {
 		w.FailRun(endsGuests, "%s reports the end of its shutdown, and a VM has a process", machine.Name)
@@ -99,7 +114,7 @@ func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, 
 	if _, isTick := in.(core.Tick); isTick {
 		progress.idle += w.Config.Tick
 	}
-	if progress.idle > lastReportsLimit {
+	if progress.idle > lastReportsLimit+progress.allowance {
 		w.FailRun(endsInTime, "%s has had no guest for %v, and still waits", machine.Name, progress.idle)
 	}
 }

@@ -93,13 +93,23 @@ func (c *client) runsOldKernel(vm *logv1.VM) bool {
 func (c *client) drawKernel() *logv1.GuestKernel {
 	r := c.choice
 	file := c.workload.drawFile(r)
-	return &logv1.GuestKernel{
+	kernel := &logv1.GuestKernel{
 		Version: fmt.Sprint("6.", r.IntN(20)),
 		Kernel:  file,
 		Initrd:  c.workload.drawFile(r),
 		Modules: chance.Pick(r, nil, File(FileName(0))),
 
 		Distribution: chance.Pick(r, "debian", "debian", "debian", "fedora"),
+	}
+	avoidProgramKernel(kernel)
+	return kernel
+}
+
+// avoidProgramKernel changes a kernel for the cluster if it has the files of ProgramImage. The cluster would otherwise upgrade
+// the VMs of the ordinary clients, whose model expects that they keep their own kernel.
+func avoidProgramKernel(kernel *logv1.GuestKernel) {
+	if bootspec.KernelID(kernel) == bootspec.KernelID(bootspec.KernelOf(ProgramImage())) {
+		kernel.Modules = File(FileName(0))
 	}
 }
 

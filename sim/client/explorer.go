@@ -210,6 +210,9 @@ func (c *client) drawCommand(field protoreflect.FieldDescriptor) *logv1.Command 
 	if op := cmd.GetUpdateVm(); op != nil && d.IntN(2) == 0 {
 		d.editSpec(op)
 	}
+	if kernel := cmd.GetSetKernel().GetKernel(); kernel != nil {
+		avoidProgramKernel(kernel)
+	}
 	if op := cmd.GetAnnounceArtifact(); op != nil && op.Digest == File(FileName(0)).Digest {
 		op.DiskBytes = ImageMiB << 20 // a server reads this from the file
 	}

@@ -24,6 +24,8 @@ type buildState struct {
 	runner    *logv1.Runner // the result of that Build
 	failed    failedBuilds
 
+	endRevision uint64 // of the assignment under which the newest Build has ended
+
 	imports     bool // the newest Build has Action.Import
 	hasImported bool // so had the newest successful one
 }
@@ -63,10 +65,12 @@ func (u *Unit) isBuilding() bool { return u.build.id != 0 && u.hasIssuedBuild() 
 // hasBuildFailed reports whether the Build of the assigned spec has failed or was cancelled.
 func (u *Unit) hasBuildFailed() bool { return u.hasIssuedBuild() && u.build.id == 0 && !u.isBuilt() }
 
-// forgetFailureOfWithdrawnKernel lets a user try a kernel again. Otherwise its old error would cause a fallback before any download.
-func (u *Unit) forgetFailureOfWithdrawnKernel() {
-	if u.build.spec.kernel != u.Want.GetKernel() {
-		u.build.failed.message = ""
+// forgetFailureOfEarlierTry lets a user try a kernel again. Otherwise its old error would cause a fallback before any download.
+// The host may never see the withdrawal between two tries, so each later assignment counts as a new try.
+func (u *Unit) forgetFailureOfEarlierTry() {
+	isNewTry := u.Want.GetHasFallbackKernel() && u.Want.GetRevision() != u.build.endRevision
+	if isNewTry && u.hasBuildFailed() {
+		u.build.spec.kernel = "" // so the failure is that of another spec
 	}
 }
 
@@ -134,6 +138,7 @@ func (u *Unit) finishBuild(now int64, d Done) {
 	cancelled := u.build.cancelled
 	u.build.id = 0
 	u.build.cancelled = false
+	u.build.endRevision = u.Want.GetRevision()
 
 	switch {
 	case cancelled:

@@ -167,19 +167,45 @@ func TestFallbackKernelIsBuiltAgainAndHasABackoff(t *testing.T) {
 	r.wantActions()
 }
 
-// Seed 6066032.
 func TestKernelThatIsTriedAgainHasNoOldError(t *testing.T) {
-	r := runningRig(t)
-	old := r.Want.Kernel
-	r.Want.Kernel = "new"
-	r.restartVM()
+	// The host may get the next try without the withdrawal in between.
+	runCases(t, map[string]func(*rig){
+		"after its withdrawal": func(r *rig) {
+			r.Want.Kernel = ""
+			r.Want.HasFallbackKernel = false
+			r.wantActions(Build)
+		},
+		"at once": func(*rig) {},
+	}, func(t *testing.T, withdraw func(*rig)) {
+		r := runningRig(t)
+		r.tryNewKernel()
+		r.wantActions(Build)
+		r.finishAction(Build, "no node has the file")
+		r.wantActions()
+		withdraw(r)
+
+		r.tryNewKernel()
+		r.wantActions(Build)
+		wantEqual(t, r.Observation().BuildMessage, "")
+	})
+}
+
+func TestKernelThatIsTriedAgainIsFetchedForAVMThatIsDown(t *testing.T) {
+	r := newRig(t)
+	r.tryNewKernel()
 	r.wantActions(Build)
 	r.finishAction(Build, "no node has the file")
+	r.wantActions()
 
-	r.Want.Kernel = old
-	r.Want.Run = false
-	r.wantActions(Stop)
+	r.Want.Revision++ // an update that restarts keeps the run generation
+	r.wantActions(Build)
+	wantEqual(t, r.Observation().Reason, string(vocab.Building))
+}
 
+// tryNewKernel assigns a user's restart with the kernel "new".
+func (r *rig) tryNewKernel() {
+	r.Want.Revision++
 	r.Want.Kernel = "new"
-	wantEqual(t, r.Observation().BuildMessage, "")
+	r.Want.HasFallbackKernel = true
+	r.restartVM()
 }

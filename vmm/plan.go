@@ -35,7 +35,7 @@ func (u *Unit) Plan(now int64, c Context) *Action {
 	u.dependencyWait.isAsking = false
 	u.recordExit(now)
 	u.updateFullVolumes()
-	u.forgetFailureOfWithdrawnKernel()
+	u.forgetFailureOfEarlierTry()
 
 	action := u.nextAction(now, c)
 	if action != nil {

@@ -50,6 +50,9 @@ func (u *Unit) planAbandon(now int64, c Context) *Action {
 		u.stopDeadline = now // the exit is not a failure
 		u.killedAt = now
 	}
+	if u.pendingVerb == Start {
+		u.startCancelledAt = now // nor is the error of the Start
+	}
 	u.setStatus(logv1.Phase_PHASE_DELETING, vocab.Abandoned, "the VM is killed, because the disk of its host hangs or is full")
 
 	action := u.newAction(c, Abandon)

@@ -42,6 +42,22 @@ func TestRemovalIsAcknowledgedOneKillTimeAfterAbandonSucceeds(t *testing.T) {
 	r.wantAcknowledged(true)
 }
 
+func TestWorkThatAnAbandonEndsIsNoFailure(t *testing.T) {
+	runCases(t, map[string]Verb{"a build": Build, "a start": Start}, func(t *testing.T, pending Verb) {
+		r := newRig(t)
+		r.wantActions(Build)
+		if pending == Start {
+			r.finishAction(Build, "")
+			r.wantActions(Start)
+		}
+
+		r.abandonVM()
+		r.wantActions(Abandon)
+		r.finishAction(pending, "cancelled")
+		r.wantFailures(0)
+	})
+}
+
 func TestFilesOfAbandonedVMAreRemovedOnlyAfterItsProcessesEnd(t *testing.T) {
 	r := abandonedRig(t)
 	r.wantNoMoreActions()

@@ -38,7 +38,7 @@ const (
 	Remove
 	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. A deadline that
 	// has passed is raised too, which lets suspended instances continue. Extend has no answer, and waits for no disk.
-	// A later Start or Rebind waits for it.
+	// A later Start, Receive or Rebind waits for it.
 	Extend
 	// ReconcileRoots lists all Nix store paths to keep. Missing ones are copied, and those of earlier lists are
 	// released. Observed.Roots answers each list, and reports every later change.

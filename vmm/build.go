@@ -69,7 +69,12 @@ func (u *Unit) hasBuildFailed() bool { return u.hasIssuedBuild() && u.build.id =
 // The host may never see the withdrawal between two tries, so each later assignment counts as a new try.
 func (u *Unit) forgetFailureOfEarlierTry() {
 	isNewTry := u.Want.GetHasFallbackKernel() && u.Want.GetRevision() != u.build.endRevision
-	if isNewTry && u.hasBuildFailed() {
+	if !isNewTry {
+		return
+	}
+
+	u.build.failed.message = ""
+	if u.hasBuildFailed() {
 		u.build.spec.kernel = "" // so the failure is that of another spec
 	}
 }

@@ -190,6 +190,18 @@ func TestKernelThatIsTriedAgainHasNoOldError(t *testing.T) {
 	})
 }
 
+func TestKernelThatIsTriedAgainDuringARetryHasNoOldError(t *testing.T) {
+	r := runningRig(t)
+	r.tryNewKernel()
+	r.wantActions(Build)
+	r.finishAction(Build, "no node has the file")
+	r.wantBackoff(1, Build)
+
+	r.tryNewKernel()
+	r.wantActions()
+	wantEqual(t, r.Observation().BuildMessage, "")
+}
+
 func TestKernelThatIsTriedAgainIsFetchedForAVMThatIsDown(t *testing.T) {
 	r := newRig(t)
 	r.tryNewKernel()

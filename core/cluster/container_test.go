@@ -243,6 +243,24 @@ func TestPlainSpecCannotReplaceKernelOfAContainer(t *testing.T) {
 	wantProto(t, s.accept(updateCmd("plain", referenceSpec("web"))).GetVm().Spec.GetBoot().Kernel, fileNamed("b"))
 }
 
+func TestPlainSpecIsUpgradedOnceItsKernelIsOneOfTheCluster(t *testing.T) {
+	s := containerScene(t)
+	plain := clone(s.runVM("app", referenceSpec("web")).Spec)
+	plain.GetBoot().Kernel = s.addFile("d")
+	s.runVM("plain", plain)
+	kernelAfterRestart := func() *blixardv1.ImageRef {
+		return s.accept(&logv1.PowerOp{Name: "plain", Run: true, Restart: true}).GetVm().Spec.GetBoot().Kernel
+	}
+	wantProto(t, kernelAfterRestart(), fileNamed("d"))
+
+	own := bootspec.KernelOf(plain.GetBoot())
+	own.Version = "6.2"
+	s.accept(&logv1.SetKernelOp{Kernel: own})
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.3", Kernel: s.addFile("e"), Initrd: s.addFile("f")}})
+	wantProto(t, kernelAfterRestart(), fileNamed("e"))
+	s.refuseField(updateCmd("plain", plain), codeInvalid, "spec.boot.kernel", text.KernelChanged)
+}
+
 func TestReferenceCannotLookLikeADigest(t *testing.T) {
 	s := containerScene(t)
 	op := &logv1.AddContainerOp{Digest: fileNamed("1").Digest, Container: &logv1.ContainerConfig{References: []string{"sha256:x"}}}

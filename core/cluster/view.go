@@ -65,10 +65,17 @@ func (s *State) WithDerivedStatus(vm *logv1.VM) *logv1.VM {
 
 // showReplicasDown takes the replicas in a VM out of service, because a suspect host gets connections only as a last resort.
 func showReplicasDown(vm *logv1.VM) *logv1.VM {
+	shown := func(reported logv1.ReplicaState) logv1.ReplicaState {
+		if reported < logv1.ReplicaState_REPLICA_STATE_PORTLESS { // it is not in service anyway, and may be starting
+			return reported
+		}
+		return logv1.ReplicaState_REPLICA_STATE_DOWN
+	}
+
 	vm = clone(vm)
-	vm.Status.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
+	vm.Status.Replica = shown(vm.Status.Replica)
 	for _, container := range vm.Status.Containers {
-		container.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
+		container.Replica = shown(container.Replica)
 	}
 	return vm
 }

@@ -26,6 +26,8 @@ type rootsChecker struct {
 	built map[string]bool
 	// stale has the roots that the cluster had already dropped when a VM got a spec with their path. Their hosts had not heard of that yet.
 	stale map[staleRoot]bool
+	// namedEarlier has the paths of the specs that VMs have had before the newest entry. Its keys have no host.
+	namedEarlier map[staleRoot]bool
 	// dropped has the paths that machines kept without a root in the last followed state. Its keys have no uid.
 	dropped map[staleRoot]bool
 	// releasedIn has the generation of the cluster in which a host has last released a path. Its keys have no uid.
@@ -43,6 +45,7 @@ type staleRoot struct {
 
 func (ck *rootsChecker) subscribe(w *env) {
 	ck.stale = map[staleRoot]bool{}
+	ck.namedEarlier = map[staleRoot]bool{}
 	ck.dropped = map[staleRoot]bool{}
 	ck.releasedIn = map[staleRoot]uint64{}
 	ck.harmed = map[string]bool{}
@@ -106,10 +109,15 @@ func (ck *rootsChecker) loadBuilds(state *cluster.State) {
 	}
 }
 
-func (ck *rootsChecker) onEntry(_ *env, latest *newest.State) {
+func (ck *rootsChecker) onEntry(w *env, latest *newest.State) {
 	ck.hasNewEntry = true
 	for _, change := range latest.ChangedVMs {
 		ck.recordBuild(change.New.GetSpec(), change.New.GetRunner())
+
+		old := w.before.VM(change.Name) // an entry may write a VM several times
+		for _, path := range pathsOf(old.GetSpec(), old.GetRunner()) {
+			ck.namedEarlier[staleRoot{uid: old.Uid, path: path}] = true
+		}
 	}
 }
 
@@ -158,6 +166,9 @@ func (ck *rootsChecker) findDroppedRoots(w *env, state *cluster.State) {
 // findStaleRoots notes the roots of a new spec that were dropped before its entry. That entry itself must not drop any.
 func (ck *rootsChecker) findStaleRoots(w *env, state *cluster.State, vm *logv1.VM) {
 	for _, path := range pathsOf(vm.Spec, vm.Runner) {
+		if ck.namedEarlier[staleRoot{uid: vm.Uid, path: path}] { // a rollback, for example, brings no source
+			continue
+		}
 		for _, m := range w.Machines {
 			if ck.dropped[staleRoot{host: m.ID, path: path}] && state.Root(m.ID, path) == nil {
 				ck.stale[staleRoot{host: m.ID, uid: vm.Uid, path: path}] = true

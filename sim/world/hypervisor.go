@@ -35,6 +35,8 @@ type actionQueue struct {
 	building uint64
 	// abandonedBy is the id of the newest Abandon, which voids the earlier starts.
 	abandonedBy uint64
+	// extendedAt is when the last Extend before the newest action is executed.
+	extendedAt int64
 }
 
 // isExecuting reports whether the action with this id is in progress. The queue may be nil.
@@ -105,6 +107,7 @@ func (d *Daemon) enqueueAction(a vmm.Action) {
 
 	actions := d.queueOf(uid)
 	actions.queue = append(actions.queue, a)
+	actions.extendedAt = d.extendedAt
 	d.scheduleAction(actions)
 }
 
@@ -133,7 +136,7 @@ func (d *Daemon) scheduleAction(actions *actionQueue) {
 	}
 
 	// As in the executor, the action waits for earlier Extends, which may delete or create its lease page.
-	d.scheduleAt(max(w.Now+after, d.extendedAt), queued{kind: evAction, ref: actions})
+	d.scheduleAt(max(w.Now+after, actions.extendedAt), queued{kind: evAction, ref: actions})
 }
 
 // finishAction reports the current action of a VM as done, if it has this id, and schedules the next

@@ -34,7 +34,7 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	case proposesOpen: // an Open from before the present session must not end that session
 		isOlderThanSession := change.Version < r.Epoch.GetIndex()
 		isOfSession := bytes.Equal(change.SessionKey, r.SessionKey)
-		stillApplies = !isOlderThanSession && !isOfSession
+		stillApplies = !isOlderThanSession && !isOfSession && !e.predatesReplication(change)
 		mark.ReachIf(isOlderThanSession && !isOfSession, "copies: an open from before the present session arrives")
 	case proposesDrop:
 		stillApplies = hasStayedInSync
@@ -51,6 +51,16 @@ func (e *Edit) decideLate(change *logv1.InSyncChange) {
 	if stillApplies {
 		e.decide(change)
 	}
+}
+
+// predatesReplication reports whether a proposal is from before the last time at which the volume had one copy.
+//
+// Suppose that a session proposes its Open, the replication ends, and a guest writes the only copy. The label then
+// forgets its checkpoints. If the replication begins again before the Open arrives, its confirmed checkpoint would
+// make the healthy file count as outdated.
+func (e *Edit) predatesReplication(change *logv1.InSyncChange) bool {
+	version := &logv1.Incarnation{Generation: e.view.Generation, Index: change.Version}
+	return replica.CompareEpochs(version, e.Volume.Epoch) < 0
 }
 
 // decide applies a proposal, which may be nil. The new version tells the session the result.

@@ -142,6 +142,19 @@ func TestProposals(t *testing.T) {
 			s.propose(late)
 			s.want("session", s.volume.Replication.SessionKey, key('n'))
 		},
+		"an Open from before a time with one copy is void": func(s *scene) {
+			late := open(s, 'l')
+			late.Confirmed = checkpoint(50, 5)
+			s.volume.Copies = nil
+			s.enter(func(e *Edit) {
+				e.endReplication()
+				e.SetWanted(2)
+			})
+
+			s.propose(late)
+			s.want("session", len(s.volume.Replication.SessionKey), 0)
+			s.want("confirmed", s.desiredReplication(ant).Confirmed, nil)
+		},
 		"an Open drops the mirrors whose hosts don't respond": func(s *scene) {
 			s.nodes[bee].Host.Suspect = true
 			s.propose(open(s, 'n'))

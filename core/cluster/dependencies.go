@@ -28,7 +28,7 @@ func (s *State) DependencyStatusOf(vm *logv1.VM, isCurrent func(*logv1.VM) bool)
 		targets := s.vmsNamed(dependency.Name)
 		awaited := s.awaitedAmong(targets, dependency, isCurrent)
 		if awaited != nil && !s.mayDependOn(awaited, vm) {
-			return &logv1.DependencyStatus{Uid: vm.Uid, Awaited: dependency, Extended: isQueued(s.VMByUID(awaited.Uid), isCurrent)}
+			return &logv1.DependencyStatus{Uid: vm.Uid, Awaited: dependency, Extended: s.isQueued(s.VMByUID(awaited.Uid), isCurrent)}
 		}
 
 		// A finished job does not run again. A VM that depends only on the migration of a database still needs that database.
@@ -147,10 +147,19 @@ func isProbed(vm *logv1.VM) bool {
 }
 
 // isQueued reports whether a VM can't begin its start yet, because it waits for a restore or for its own dependencies.
-func isQueued(vm *logv1.VM, isCurrent func(*logv1.VM) bool) bool {
+func (s *State) isQueued(vm *logv1.VM, isCurrent func(*logv1.VM) bool) bool {
 	switch vocab.ReasonOf(vm.Status) {
-	case vocab.RestoreUnconfirmed, vocab.DisksSearched, vocab.DisksRestoring:
+	case vocab.RestoreUnconfirmed:
 		return true
+	case vocab.DisksSearched, vocab.DisksRestoring:
+		// Until all volumes are located, the hosts that may have their files take no others.
+		if s.HasUnlocatedVolumes() {
+			return true
+		}
+
+		// The restore never reaches a VM that fits no host, and its dependents must not stay down for a day.
+		volume := s.unpopulatedVolumeOf(vm)
+		return volume == nil || s.hostToPopulate(volume) != nil
 	case vocab.Waiting:
 		return vm.Placement != nil && isCurrent(vm)
 	}

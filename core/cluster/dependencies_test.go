@@ -101,6 +101,20 @@ func TestVMWaitsForTheDependenciesOfAFinishedJob(t *testing.T) {
 	s.wantAwaited("")
 }
 
+func TestWaitForARestoreIsExtendedOnlyWhileAHostFits(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(volumeOp("store", 30, "ant"))
+	s.runVM("db", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}}))
+	s.addVM("web", statelessSpec(startsAfter("db", untilStarted)))
+
+	s = s.recovered("store")
+	wantFields(t, s.wantAwaited("db"), fields{"Extended": true})
+
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
+	wantFields(t, s.wantAwaited("db"), fields{"Extended": false})
+}
+
 func TestVMDoesNotWaitForTheLostHostOfAnOptionalDependency(t *testing.T) {
 	for isOptional, awaited := range map[bool]string{false: "db", true: ""} {
 		s := newScene(t, "ant")

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 const killTime = 6 * second
@@ -56,6 +57,31 @@ func TestWorkThatAnAbandonEndsIsNoFailure(t *testing.T) {
 		r.finishAction(pending, "cancelled")
 		r.wantFailures(0)
 	})
+}
+
+// The executor stores the attempt before it notices the Abandon, so the refusal also arrives as an exit.
+func TestExitOfAnAbandonedStartIsNoFailure(t *testing.T) {
+	r := newRig(t)
+	r.wantActions(Build)
+	r.finishAction(Build, "")
+	start := r.wantActions(Start)
+	r.abandonVM()
+	r.wantActions(Abandon)
+
+	r.report = Report{Instance: start.Instance, Liveness: Down, Exit: &Exit{1, vocab.StartFailed, "the VM has left"}}
+	r.finishAction(Start, "the VM has left")
+	r.wantActions()
+	r.wantFailures(0)
+}
+
+// An Abandon bypasses the VM's queue, so it misses a Build that has not begun.
+func TestBuildOfAnAbandonedVMIsCancelled(t *testing.T) {
+	r := newRig(t)
+	r.wantActions(Build)
+	r.abandonVM()
+	r.wantActions(Abandon)
+	r.finishAction(Abandon, "")
+	r.wantActions(Kill)
 }
 
 func TestFilesOfAbandonedVMAreRemovedOnlyAfterItsProcessesEnd(t *testing.T) {

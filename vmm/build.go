@@ -140,7 +140,7 @@ func (u *Unit) cancelBuild(c Context) *Action {
 // finishBuild records the result of a Build. A failed build fails the VM only if no older spec is
 // running or can be started.
 func (u *Unit) finishBuild(now int64, d Done) {
-	cancelled := u.build.cancelled
+	cancelled := u.build.cancelled || u.hasIssuedAbandon()
 	u.build.id = 0
 	u.build.cancelled = false
 	u.build.endRevision = u.Want.GetRevision()

@@ -335,7 +335,7 @@ func (u *Unit) newAction(c Context, verb Verb) *Action {
 	switch verb {
 	case Build, Start, Receive: // these leave files even if they fail
 		u.removed = false
-	case Kill, Abandon: // these also end a Build, whose error is then no failure
+	case Kill: // it also ends a Build, whose error is then no failure
 		u.build.cancelled = u.build.id != 0
 	}
 

@@ -156,6 +156,7 @@ func (u *Unit) issueStart(c Context, assignment *logv1.Assignment) *Action {
 // beginAttempt records a new attempt, and returns its Start or Receive.
 func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) *Action {
 	u.attempt++
+	u.startCancelledAt = 0
 	u.incarnation = assignment.Incarnation.GetIndex()
 	u.runGeneration = assignment.RunGeneration
 	u.specGeneration = assignment.SpecGeneration
@@ -169,8 +170,8 @@ func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) 
 	return action
 }
 
-// finishStart records the result of a Start or a Receive. cancelled is set if planCancelStart has issued a Kill.
-func (u *Unit) finishStart(now int64, d Done, cancelled bool) {
+// finishStart records the result of a Start or a Receive.
+func (u *Unit) finishStart(now int64, d Done) {
 	isReported := u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt
 	if isReported {
 		return // if the attempt has failed, a report will show its exit
@@ -180,6 +181,7 @@ func (u *Unit) finishStart(now int64, d Done, cancelled bool) {
 		return
 	}
 
+	cancelled := u.startCancelledAt != 0
 	u.exitedAttempt = u.attempt
 	u.exitRequested = cancelled
 	u.exitForced = false

@@ -23,7 +23,7 @@ type Unit struct {
 	// The blocking action in progress. Plan waits for its result before it issues another.
 	pendingVerb Verb // 0 if no action is pending
 	pendingID   uint64
-	// startCancelledAt is when a Kill was last issued to cancel the pending Start, or 0.
+	// startCancelledAt is when a Kill or an Abandon was last issued during the Start of the newest attempt, or 0.
 	startCancelledAt int64
 
 	lease          leaseState
@@ -178,14 +178,12 @@ func (u *Unit) Finish(now int64, d Done) {
 // finishBlockingAction records the result of the action that Plan waits for.
 func (u *Unit) finishBlockingAction(now int64, d Done) {
 	verb := u.pendingVerb
-	cancelled := u.startCancelledAt != 0
 	u.pendingVerb = 0
 	u.pendingID = 0
-	u.startCancelledAt = 0
 
 	switch verb {
 	case Start, Receive:
-		u.finishStart(now, d, cancelled)
+		u.finishStart(now, d)
 	case Remove:
 		u.finishRemove(now, d)
 	case Rebind:

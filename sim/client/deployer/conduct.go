@@ -2,6 +2,7 @@ package deployer
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,6 +27,8 @@ type conduct struct {
 	restartedAt map[string]int64
 	// hasRunNew has the uids of the VMs in which a guest has run the version that this deploy has given them.
 	hasRunNew map[string]bool
+	// seen has each VM of the project as it was at the last request during which it existed, by name.
+	seen map[string]*logv1.VM
 }
 
 // replicaOf returns the number in the name of a VM, or else 1.
@@ -46,12 +49,14 @@ func (d *Deploy) leavesAlone(service string) bool {
 	return d.usesSource() && (service == d.Skipped || (replicas == 0 && !d.Options.Prune))
 }
 
-// isUpToDate reports whether each replica of a service that the source has exists, with its version.
-func (d *Deploy) isUpToDate(view *cluster.State, service string) bool {
+// isUpToDate reports whether each replica that the source has for a service has got its version. Another user may have
+// deleted the replica since, which changes nothing about the order of the deploy's steps.
+func (d *Deploy) isUpToDate(service string) bool {
 	version, missing := d.wanted(service)
 	last := missing
-	for _, vm := range replicasOf(view, service) {
-		if replicaOf(vm) <= last && versionOf(vm.Spec) == version {
+	for _, name := range slices.Sorted(maps.Keys(d.conduct.seen)) {
+		vm := d.conduct.seen[name]
+		if ServiceOf(vm) == service && replicaOf(vm) <= last && versionOf(vm.Spec) == version {
 			missing--
 		}
 	}
@@ -63,6 +68,9 @@ func (d *Deploy) checkConduct(view *cluster.State, cmd *logv1.Command) {
 		return
 	}
 
+	for _, vm := range projectVMs(view) {
+		d.conduct.seen[vm.Name] = vm
+	}
 	if why := d.wrongRequest(view, cmd); why != "" {
 		d.user.w.FailRun(InOrder, "the deploy %d of %+v with %+v %s: %v", d.LockSession, d.Source, d.Options, why, cmd)
 	}
@@ -76,7 +84,7 @@ func (d *Deploy) wrongRequest(view *cluster.State, cmd *logv1.Command) string {
 	if op := cmd.GetDeleteVolume(); op != nil && isMounted(view, op.Name) {
 		return "deletes a volume that a VM uses"
 	}
-	if op := cmd.GetCreateVm(); strings.HasPrefix(op.GetName(), Web) && !d.isUpToDate(view, DB) {
+	if op := cmd.GetCreateVm(); strings.HasPrefix(op.GetName(), Web) && !d.isUpToDate(DB) {
 		return "creates a VM before its dependency"
 	}
 
@@ -96,7 +104,7 @@ func (d *Deploy) wrongRequest(view *cluster.State, cmd *logv1.Command) string {
 	case cmd.GetCreateVm() == nil && cmd.IfUid == "":
 		return "would also change a later VM with the name"
 	case cmd.GetDeleteVm() != nil:
-		return d.wrongDeletion(view, vm)
+		return d.wrongDeletion(vm)
 	case cmd.GetRollbackVm() != nil && d.isPaused():
 		return "rolls back in spite of failure_action: pause"
 	case cmd.GetUpdateVm().GetRestart() && service != Nix && old.GetStatus().GetSpecGeneration() != 0 && old.Run:
@@ -124,7 +132,7 @@ func isMounted(view *cluster.State, volume string) bool {
 	})
 }
 
-func (d *Deploy) wrongDeletion(view *cluster.State, vm *logv1.VM) string {
+func (d *Deploy) wrongDeletion(vm *logv1.VM) string {
 	service := ServiceOf(vm)
 	_, replicas := d.wanted(service)
 	hasFailed := d.rollout.Failure != nil
@@ -138,7 +146,7 @@ func (d *Deploy) wrongDeletion(view *cluster.State, vm *logv1.VM) string {
 		}
 	case replicaOf(vm) <= replicas:
 		return "deletes a VM that the source has"
-	case !d.isUpToDate(view, service) || !d.isUpToDate(view, Web):
+	case !d.isUpToDate(service) || !d.isUpToDate(Web):
 		return "deletes a surplus VM before the others are updated"
 	}
 	return ""
@@ -156,7 +164,7 @@ func (d *Deploy) wrongRestart(view *cluster.State, vm *logv1.VM) string {
 	switch {
 	case previous != 0 && d.Update.Parallelism <= 1 && time.Duration(now-previous) < gap:
 		return "restarts the next replica before the monitor time and the delay have passed"
-	case service == Web && !d.isUpToDate(view, DB):
+	case service == Web && !d.isUpToDate(DB):
 		return "restarts a VM before its dependency"
 	case service == Web && d.Update.StartFirst && !hasTemporaryReplica:
 		return "restarts a replica without a temporary one"

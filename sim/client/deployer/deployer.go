@@ -290,7 +290,7 @@ func (d *Deploy) startRollout(view *cluster.State) {
 	}
 
 	d.hosts = view.HostCount()
-	d.conduct = conduct{before: view, restartedAt: map[string]int64{}, hasRunNew: map[string]bool{}}
+	d.conduct = conduct{before: view, restartedAt: map[string]int64{}, hasRunNew: map[string]bool{}, seen: map[string]*logv1.VM{}}
 	world.Emit(w, Planned{Deploy: d})
 	d.rollout = rollout.New(plan)
 	d.next(rollout.Result{})

@@ -30,6 +30,10 @@ func (k *container) status() *logv1.ContainerStatus {
 	if state == containerRunning && k.check != nil {
 		status.Health = max(status.Health, logv1.HealthState_HEALTH_STATE_UNKNOWN)
 	}
+	// The wait may never end, as for a job that has failed. A drain must then ask the user.
+	if state == containerWaiting && k.dependencyWait.isOverdue && k.isReplica() {
+		status.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
+	}
 	if state == containerFinished {
 		status.Finished = true
 		status.RunGeneration = k.wantedRun()

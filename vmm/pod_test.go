@@ -218,6 +218,18 @@ func TestEndOfWaitForUnhealthyDependency(t *testing.T) {
 	})
 }
 
+// A drain would otherwise wait for the replica without end.
+func TestReplicaThatWaitsTooLongIsDown(t *testing.T) {
+	web := server("web", after("migrate", whenCompleted))
+	web.Service = "web"
+	p := newPodRig(t, web, job("migrate"))
+	p.wantWithin(dependencyTimeout-second, "Start migrate")
+	wantEqual(t, p.statusOf("web").Replica, logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED)
+
+	p.runFor(second)
+	wantEqual(t, p.statusOf("web").Replica, logv1.ReplicaState_REPLICA_STATE_DOWN)
+}
+
 func TestSlowDependencyIsAwaitedWithoutLimit(t *testing.T) {
 	db := checked(server("db"))
 	db.Health.StartPeriod = blixardv1.Milliseconds(hour / milli)

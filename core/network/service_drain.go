@@ -78,10 +78,19 @@ func IsBroken(vm *logv1.VM) bool {
 		return vocab.ReasonOf(status) != vocab.Released
 	}
 
-	switch vocab.ReasonOf(status) {
+	reason := vocab.ReasonOf(status)
+	switch reason {
 	case vocab.BootOverdue, vocab.DiskFull, vocab.DiskHung, vocab.HostShutdown:
 		return true
 	}
+
+	// The containers of a pod can stay pending without a limit. The host reports one as down once its wait is overdue.
+	hasWaitedTooLong := reason == vocab.Waiting && status.Replica == down
+	needsRestartOfPod := reason == vocab.Created && !hasRestartPending(vm)
+	if hasWaitedTooLong || needsRestartOfPod {
+		return true
+	}
+
 	hasFailed := status.GetFailures() > 0 || status.GetBuildMessage() != ""
 	isUnhealthy := status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	return hasFailed || isUnhealthy || replicaStateOf(vm) == down

@@ -167,6 +167,7 @@ func TestDrainAwaitsOtherReplicas(t *testing.T) {
 }
 
 func TestBrokenReplicas(t *testing.T) {
+	pending := inPhase(logv1.Phase_PHASE_PENDING)
 	for _, c := range []struct {
 		name    string
 		changes []vmChange
@@ -176,6 +177,9 @@ func TestBrokenReplicas(t *testing.T) {
 		{"an overdue boot is broken", []vmChange{withReason(vocab.BootOverdue)}, true},
 		{"a replica that has failed is broken", []vmChange{failedOnce}, true},
 		{"a replica that is down is broken", []vmChange{reportedAs(down)}, true},
+		{"a replica that waits is not broken", []vmChange{pending, withReason(vocab.Waiting)}, false},
+		{"a container that has waited too long is broken", []vmChange{pending, withReason(vocab.Waiting), reportedAs(down)}, true},
+		{"a container that needs a restart of its pod is broken", []vmChange{pending, withReason(vocab.Created)}, true},
 		{"a failed replica may recover on its next host", []vmChange{failedOnce, leavingHost}, false},
 		{"an unreachable replica is broken even while it leaves", []vmChange{inPhase(logv1.Phase_PHASE_UNREACHABLE), leavingHost}, true},
 		{"a replica that finds no host is broken", []vmChange{withoutHost}, true},

@@ -2,6 +2,7 @@ package check
 
 import (
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -14,11 +15,17 @@ import (
 //
 // The checker also checks that no instance is forked twice.
 type instancesChecker struct {
-	forks map[shim.Instance]bool
+	forks map[shim.Instance]fork
+}
+
+// A fork is the place where an instance has begun to run.
+type fork struct {
+	machine *world.Machine
+	node    uint64
 }
 
 func (ck *instancesChecker) subscribe(w *env) {
-	ck.forks = map[shim.Instance]bool{}
+	ck.forks = map[shim.Instance]fork{}
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.checkSingleInstance(w, e.Guest) })
 	on(w, func(e world.GuestThawed) { ck.checkSingleInstance(w, e.Guest) })
@@ -27,10 +34,13 @@ func (ck *instancesChecker) subscribe(w *env) {
 func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
 	ck.checkSingleInstance(w, guest)
 
-	if ck.forks[guest.Instance] {
+	// A host counts the attempts on its disk, so a clone of that disk repeats the later numbers of its original.
+	earlier, isRepeated := ck.forks[guest.Instance]
+	isOnClone := earlier.node == guest.Machine.ID && earlier.machine != guest.Machine
+	if isRepeated && !w.Excuses(exemption.OldCloneOfHost, isOnClone) {
 		w.FailRun("an instance is forked once", "%s: %s runs a second time", guest.Machine.Name, guest.Instance)
 	}
-	ck.forks[guest.Instance] = true
+	ck.forks[guest.Instance] = fork{guest.Machine, guest.Machine.ID}
 
 	// A shim without a lease page needs no timer.
 	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" && !guest.IsFreezeRequested {

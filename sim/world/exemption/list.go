@@ -95,7 +95,7 @@ var (
 	})
 	OldCloneOfHost = add(Exemption{
 		Name:     "OldCloneOfHost",
-		Excuses:  "A guest finds older data on its own disk, on the clone of a host.",
+		Excuses:  "On the clone of a host, a guest finds older data on its own disk, or gets the number of an attempt that has ended.",
 		Page:     "spec/cluster.md",
 		Sentence: "Never boot an old clone of a host: if the clone gets the leases, its VMs start with the old content of their disks.",
 	})

@@ -81,7 +81,7 @@ func (needs vmNeeds) areMetBy(node *logv1.Node, settings *logv1.Settings) bool {
 // suits reports whether a host has the ports, devices, labels, features, peers and shares that a VM needs.
 func (w *env) suits(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
 	isEquipped := fit.HasFreePortsAndDevices(state, node, vm) && fit.HasLabels(node, vm) && fit.HasFeatures(node, vm)
-	if !isEquipped || fit.MayBeCutOff(node, vm, state.Node) || !hasSharesOn(node, vm) {
+	if !isEquipped || fit.MayBeCutOff(node, vm, state.Node) || !hasAllSharesOn(state, node, vm) {
 		return false
 	}
 	return canServeSharesOf(w.ByID(node.Id), vm)
@@ -94,18 +94,31 @@ func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
 			needs.addVolume(state, vm, state.Volume(hold.Volume), when)
 		}
 	}
-	if vm.Runner != nil {
-		return needs
-	}
-
-	// The last built spec runs until the newest is built.
-	for _, earlier := range slices.Backward(state.History(vm.Name)) {
-		if earlier.Runner != nil {
-			needs.size = needs.size.Max(fit.SizeOf(earlier.Spec))
-			break
-		}
+	if fallback := fallbackOf(state, vm); fallback != nil {
+		needs.size = needs.size.Max(fit.SizeOf(fallback))
 	}
 	return needs
+}
+
+// fallbackOf returns the last built spec of a VM, which runs until the newest is built, or nil.
+func fallbackOf(state *cluster.State, vm *logv1.VM) *blixardv1.VMSpec {
+	if vm.Runner != nil {
+		return nil
+	}
+
+	for _, earlier := range slices.Backward(state.History(vm.Name)) {
+		if earlier.Runner != nil {
+			return earlier.Spec
+		}
+	}
+	return nil
+}
+
+// hasAllSharesOn is hasSharesOn, and also requires the shared paths of the VM's fallback.
+func hasAllSharesOn(state *cluster.State, host *logv1.Node, vm *logv1.VM) bool {
+	fallback := &logv1.VM{Spec: fallbackOf(state, vm)}
+	lacksPathOfFallback := vm.UsesSharedPaths && !declaresShares(host.Host.GetFacts().GetSharedPaths(), fallback)
+	return hasSharesOn(host, vm) && !lacksPathOfFallback
 }
 
 // addVolume adds the space of a volume that the next host must create, or else the hosts that have it.

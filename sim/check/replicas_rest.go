@@ -146,7 +146,7 @@ func (w *env) canAddCopies(machine *world.Machine, node *logv1.Node, volumes []*
 func couldTakeOver(state *cluster.State, machine *world.Machine, vm *logv1.VM) bool {
 	// A VM that a share ties to its host never moves, so its copies need no host with that share.
 	node := state.Node(machine.ID)
-	hasUsableShares := hasSharesOn(node, vm) && canServeSharesOf(machine, vm)
+	hasUsableShares := hasAllSharesOn(state, node, vm) && canServeSharesOf(machine, vm)
 	if !record.IsTiedByShare(vm) && !hasUsableShares {
 		return false
 	}

@@ -169,6 +169,10 @@ func (ck *rolloutsChecker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.
 		if other.Deleting || w.Excuses(exemption.SurplusReplica, ck.isSurplus(other)) { // the deploy can't wait for such a replica
 			continue
 		}
+		wasStoppedSinceEarlierDeploy := !other.Run && ck.restartedBy[other.Uid] != ck.lockSession
+		if w.Excuses(exemption.DeployOfStoppedVM, wasStoppedSinceEarlierDeploy) {
+			continue
+		}
 
 		if allowed == 0 {
 			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart",

@@ -144,7 +144,7 @@ var (
 	})
 	DeployOfStoppedVM = add(Exemption{
 		Name:     "DeployOfStoppedVM",
-		Excuses:  "A deploy accepts a version that a stopped VM has not run.",
+		Excuses:  "A deploy accepts a version that a stopped VM has not run, or does not wait for a replica that was stopped after an earlier deploy had restarted it.",
 		Page:     "spec/deploy.md",
 		Sentence: "A VM that you have stopped stays stopped, and changes at its next start.",
 	})

@@ -374,6 +374,9 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm == nil {
 		return noVM(op.Name)
 	}
+	if op.Restart && !op.Run {
+		return &logv1.Response{Error: text.Invalid("restart", text.RestartWithoutRun)}
+	}
 	if err := record.CheckContainer(vm, op.Container); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -382,7 +385,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 
 	var requests vmRequests
-	if op.Run || op.Restart {
+	if op.Run {
 		requests |= toStart
 	}
 	if op.Container != "" {
@@ -486,8 +489,7 @@ func (tx *tx) recordPowerRequest(vm *logv1.VM, op *logv1.PowerOp) {
 		}
 	}
 
-	beginsRun := op.Run || op.Restart
-	if !beginsRun {
+	if !op.Run {
 		return
 	}
 	vm.RunGeneration++

@@ -51,9 +51,12 @@ func TestCreateNeedsFreeNameAndThreeRenewalsInLease(t *testing.T) {
 func TestRestartIsRefusedDuringDeletion(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	for _, run := range []bool{false, true} {
-		s.refuse(&logv1.PowerOp{Name: "web", Run: run, Restart: true}, codePrecondition, text.VMDeleting, "web")
-	}
+	s.refuse(&logv1.PowerOp{Name: "web", Run: true, Restart: true}, codePrecondition, text.VMDeleting, "web")
+}
+
+func TestRestartWithoutRunIsRefused(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.refuseInvalid(&logv1.PowerOp{Name: "web", Restart: true}, "restart")
 }
 
 func TestDeleteWaitsForHost(t *testing.T) {

@@ -183,9 +183,10 @@ var (
 	RequestIDFromFuture = define("RequestIDFromFuture",
 		"the request id has a revision that the cluster has not reached: the id is from before a restore",
 		"check whether the change was made; if not, repeat it without --request-id")
-	RequestIDInvalid = define("RequestIDInvalid", "the request id does not have the form REVISION-RANDOM", "upgrade the server that accepted the request")
-	RequestIDReused  = define("RequestIDReused", "the request id was used before, for another request", "use a new request id")
-	RevisionDiffers  = define("RevisionDiffers",
+	RequestIDInvalid  = define("RequestIDInvalid", "the request id does not have the form REVISION-RANDOM", "upgrade the server that accepted the request")
+	RequestIDReused   = define("RequestIDReused", "the request id was used before, for another request", "use a new request id")
+	RestartWithoutRun = define("RestartWithoutRun", "a request can't both restart and stop a VM", "")
+	RevisionDiffers   = define("RevisionDiffers",
 		"%[1]s was changed at revision %[2]s, and the request refers to revision %[3]s",
 		"read it again, and repeat the change")
 	RevisionMissing = define("RevisionMissing",

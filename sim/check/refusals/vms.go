@@ -30,7 +30,8 @@ func (p *prediction) vmOp(op proto.Message) {
 		p.must(text.VMNotFound, differs(op.Uid, p.VM(op.Name).GetUid()))
 	case *logv1.PowerOp:
 		vm := p.VM(op.Name)
-		p.must(text.VMDeleting, vm.GetDeleting() && (op.Run || op.Restart || op.Container != ""))
+		p.must(text.RestartWithoutRun, op.Restart && !op.Run)
+		p.must(text.VMDeleting, vm.GetDeleting() && (op.Run || op.Container != ""))
 		p.containerPower(vm, op)
 		if vm != nil && op.Run {
 			p.start(vm)

@@ -91,6 +91,16 @@ func TestRestoreInPlaceOrphansADiskThatWasAddedLater(t *testing.T) {
 	wantProto(t, s.VM("db").WrittenSpec, saved.WrittenSpec)
 }
 
+func TestRestoreInPlaceDoesNotMakeAVMTemporary(t *testing.T) {
+	s := stagingScene(t)
+	op := s.populateAll("ant", s.VM("db"))
+	op.Vms[0].Generation.Spec.DeleteAfterEnd = true
+
+	s.accept(s.inSession(op))
+	s.observe("db", asStopped)
+	s.wantVM("db", fields{"Deleting": false, "Spec.DeleteAfterEnd": false})
+}
+
 func TestRefusedRestoreChangesNothing(t *testing.T) {
 	type operation = *logv1.RestoreBackupOp
 	tests := []struct {

@@ -172,6 +172,11 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 	isEphemeral := tx.firstPersistentDisk(old) == nil
 	saved = tx.withoutOutdatedReplace(saved, old)
 
+	// The VM is stopped, so the next report of its host would delete it with the restored disks.
+	if saved.Spec.DeleteAfterEnd && !old.Spec.DeleteAfterEnd {
+		saved = withoutDeleteAfterEnd(saved)
+	}
+
 	tx.orphanAddedDisks(old, saved)
 	if refusal := tx.restoreOwnDisks(old, saved, restored.Disks, isEphemeral); refusal != nil {
 		return refusal
@@ -195,6 +200,16 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 		tx.setHistory(old.Name, slices.DeleteFunc(slices.Clone(history), isForeign))
 	}
 	return nil
+}
+
+// withoutDeleteAfterEnd returns a copy of a generation whose VM stays after its end.
+func withoutDeleteAfterEnd(saved *logv1.Generation) *logv1.Generation {
+	next := clone(saved)
+	next.Spec.DeleteAfterEnd = false
+	if next.WrittenSpec != nil {
+		next.WrittenSpec.DeleteAfterEnd = false
+	}
+	return next
 }
 
 // MayRestoreInto reports whether a VM can get the effective spec of a backup, which may be that of an earlier VM with its

@@ -1,6 +1,8 @@
 package check
 
 import (
+	"cmp"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
@@ -88,14 +90,15 @@ func generationAfterRestore(before newest.Records, vm *logv1.VM, saved *logv1.Ge
 		return saved
 	}
 	policy := onHostLossAfterReturn(before, vm, saved.Spec.OnHostLoss)
-	if policy == saved.Spec.OnHostLoss {
-		return saved
-	}
 
 	next := proto.CloneOf(saved)
-	next.Spec.OnHostLoss = policy
-	if next.WrittenSpec != nil {
-		next.WrittenSpec.OnHostLoss = policy
+	for _, spec := range []*blixardv1.VMSpec{next.Spec, cmp.Or(next.WrittenSpec, next.Spec)} {
+		if policy != saved.Spec.OnHostLoss {
+			spec.OnHostLoss = policy
+		}
+		if saved.Spec.DeleteAfterEnd && !vm.Spec.DeleteAfterEnd {
+			spec.DeleteAfterEnd = false
+		}
 	}
 	return next
 }

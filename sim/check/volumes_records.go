@@ -163,9 +163,11 @@ func (ck *volumesChecker) recordDeletions(w *env, latest *newest.State, accepted
 // onVMGone records the volumes that go with a VM, and checks that none of its own disks remains.
 func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, keepsDisks bool) {
 	for _, hold := range vm.Volumes {
-		// With delete_after_end, a VM takes only the volumes of its image along.
+		// With delete_after_end, a VM takes only the volumes of its image along. A restored one has a new uid.
 		firstUID := cmp.Or(ck.firstUID[hold.Uid], hold.Uid)
-		isTemporary := vm.Spec.DeleteAfterEnd && strings.HasPrefix(firstUID, vm.Uid+".")
+		_, isFromBackup := ck.stagedWith[firstUID]
+		isOfImage := strings.HasPrefix(firstUID, vm.Uid+".") || (isFromBackup && record.IsImageVolume(vm, hold.Volume))
+		isTemporary := vm.Spec.DeleteAfterEnd && isOfImage
 		isWritten := hold.OwnDisk == "" && !hold.ReadOnly && !hold.Leaving
 		if isWritten && (ck.withVolumes[vm.Uid] || isTemporary) {
 			ck.deleted[hold.Uid] = true

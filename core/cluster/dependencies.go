@@ -157,9 +157,9 @@ func (s *State) isQueued(vm *logv1.VM, isCurrent func(*logv1.VM) bool) bool {
 			return true
 		}
 
-		// The restore never reaches a VM that fits no host, and its dependents must not stay down for a day.
+		// A restore that has no host does not advance, and the dependents of its VM must not stay down for a day.
 		volume := s.unpopulatedVolumeOf(vm)
-		return volume == nil || s.hostToPopulate(volume) != nil
+		return volume == nil || s.canPopulate(volume)
 	case vocab.Waiting:
 		return vm.Placement != nil && isCurrent(vm)
 	}

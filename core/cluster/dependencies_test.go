@@ -101,18 +101,30 @@ func TestVMWaitsForTheDependenciesOfAFinishedJob(t *testing.T) {
 	s.wantAwaited("")
 }
 
-func TestWaitForARestoreIsExtendedOnlyWhileAHostFits(t *testing.T) {
-	s := newScene(t, "ant", "bee")
-	s.accept(volumeOp("store", 30, "ant"))
-	s.runVM("db", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}}))
-	s.addVM("web", statelessSpec(startsAfter("db", untilStarted)))
+func TestWaitForARestoreIsNotExtendedWhileItIsStuck(t *testing.T) {
+	cordonAll := func(s *scene) {
+		s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+		s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
+	}
+	silenceItsHost := func(s *scene) {
+		s.accept(s.populateOp("store"))
+		s.suspect(s.Volume("store").Node, true)
+	}
 
-	s = s.recovered("store")
-	wantFields(t, s.wantAwaited("db"), fields{"Extended": true})
+	for name, obstruct := range map[string]func(*scene){"no host fits": cordonAll, "its host does not respond": silenceItsHost} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t, "ant", "bee")
+			s.accept(volumeOp("store", 30, "ant"))
+			s.runVM("db", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}}))
+			s.addVM("web", statelessSpec(startsAfter("db", untilStarted)))
 
-	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
-	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
-	wantFields(t, s.wantAwaited("db"), fields{"Extended": false})
+			s = s.recovered("store")
+			wantFields(t, s.wantAwaited("db"), fields{"Extended": true})
+
+			obstruct(s)
+			wantFields(t, s.wantAwaited("db"), fields{"Extended": false})
+		})
+	}
 }
 
 func TestVMDoesNotWaitForTheLostHostOfAnOptionalDependency(t *testing.T) {

@@ -41,14 +41,16 @@ func (s *State) VolumesToPopulate(yield func(*logv1.ClusterVolume) bool) {
 	})
 
 	for _, volume := range queue {
-		host := s.hostToPopulate(volume)
-		if host == nil || isUnresponsive(host) {
-			continue
-		}
-		if !yield(volume) {
+		if s.canPopulate(volume) && !yield(volume) {
 			return
 		}
 	}
+}
+
+// canPopulate reports whether an unpopulated volume has a responding host, or would get one.
+func (s *State) canPopulate(volume *logv1.ClusterVolume) bool {
+	host := s.hostToPopulate(volume)
+	return host != nil && !isUnresponsive(host)
 }
 
 // populateSortKey returns the key that sorts VolumesToPopulate.

@@ -59,19 +59,25 @@ func TestWorkThatAnAbandonEndsIsNoFailure(t *testing.T) {
 	})
 }
 
-// The executor stores the attempt before it notices the Abandon, so the refusal also arrives as an exit.
+// The executor stores the attempt before it notices the Abandon, so the end of the Start also arrives as an exit.
 func TestExitOfAnAbandonedStartIsNoFailure(t *testing.T) {
-	r := newRig(t)
-	r.wantActions(Build)
-	r.finishAction(Build, "")
-	start := r.wantActions(Start)
-	r.abandonVM()
-	r.wantActions(Abandon)
+	exits := map[string]*Exit{
+		"the start is refused":            {1, vocab.StartFailed, "the VM has left"},
+		"the new process is killed first": {codeSIGKILL, vocab.Exited, "the VM was killed"},
+	}
+	runCases(t, exits, func(t *testing.T, exit *Exit) {
+		r := newRig(t)
+		r.wantActions(Build)
+		r.finishAction(Build, "")
+		start := r.wantActions(Start)
+		r.abandonVM()
+		r.wantActions(Abandon)
 
-	r.report = Report{Instance: start.Instance, Liveness: Down, Exit: &Exit{1, vocab.StartFailed, "the VM has left"}}
-	r.finishAction(Start, "the VM has left")
-	r.wantActions()
-	r.wantFailures(0)
+		r.report = Report{Instance: start.Instance, Liveness: Down, Exit: exit}
+		r.finishAction(Start, exit.Message)
+		r.wantActions()
+		r.wantFailures(0)
+	})
 }
 
 // An Abandon bypasses the VM's queue, so it misses a Build that has not begun.

@@ -87,9 +87,10 @@ func (u *Unit) currentEnding(now int64) ending {
 	ranLong := u.whole.readyAt != 0 && now-u.whole.readyAt >= stableRun
 	neverHealthy := unhealthy && !u.whole.health.everPassed
 	isCancelledStart := u.startCancelledAt != 0 && u.Seen.Exit != nil && u.Seen.Exit.Reason == vocab.StartFailed
+	wasCancelled := isCancelledStart || u.hasIssuedAbandon()
 
 	return ending{
-		stopping:     u.stopDeadline != 0 || u.Seen.Stopped || isCancelledStart,
+		stopping:     u.stopDeadline != 0 || u.Seen.Stopped || wasCancelled,
 		killed:       u.killedAt != 0 || u.Seen.KilledAfterMs != 0,
 		bootTimedOut: u.bootTimedOut,
 		wasFenced:    u.wasFenced,

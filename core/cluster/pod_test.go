@@ -112,6 +112,15 @@ func TestRestartOfContainerLeavesItsVMAlone(t *testing.T) {
 	wantEqual(t, network.InService(s.container("web")), true)
 }
 
+func TestNewContainerIsNotBrokenOnceItsPodIsToRestart(t *testing.T) {
+	s := podScene(t)
+	s.observe("pod", fields{"Containers": s.VM("pod").Status.Containers[1:]}) // the running instance lacks web
+	wantEqual(t, network.IsBroken(s.container("web")), true)
+
+	s.accept(&logv1.PowerOp{Name: "pod", Run: true, Restart: true})
+	wantEqual(t, network.IsBroken(s.container("web")), false)
+}
+
 func TestImpossibleRequestsForContainersAreRefused(t *testing.T) {
 	s := podScene(t)
 	s.refuse(&logv1.PowerOp{Name: "pod", Container: "db"}, logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.ContainerNotFound, "pod", "db")

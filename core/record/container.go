@@ -183,6 +183,11 @@ func setPhase(status *logv1.VMStatus, phase logv1.Phase, reason vocab.VMReason, 
 
 // pendingRestart returns the RestartMark for a container whose reported start precedes a request to restart it, or nil.
 func pendingRestart(pod *logv1.VM, desired *logv1.DesiredContainer, reported *logv1.ContainerStatus, attempt uint32) *logv1.RestartMark {
+	// The running instance lacks the container, so only a restart of the pod starts it.
+	if reported == nil && AwaitsRequestedRestart(pod) {
+		return pod.RestartMark
+	}
+
 	isOutdated := reported.GetAttempt() > 0 && reported.RunGeneration != desired.GetRunGeneration()
 	if !isOutdated || desired.GetStartRevision() == 0 || IsRunFinished(desired) {
 		return nil

@@ -237,16 +237,19 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 		}
 
 		wasDroppedInBackup := ck.droppedAtRestore[staleRoot{host: e.Machine.ID, path: e.Path}]
-		if !w.Excuses(exemption.RootDroppedBeforeRestore, wasDroppedInBackup && ck.hasHolderFromBeforeRestore(w, state, e.Path)) {
+		if !w.Excuses(exemption.RootDroppedBeforeRestore, wasDroppedInBackup && ck.hasOutdatedHolders(w, state, e.Path)) {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}
 		return true
 	})
 }
 
-// hasHolderFromBeforeRestore reports whether a restored state lists a holder that has released the path since the backup.
-// That happens if a user deletes a VM, and the restore brings the VM back.
-func (ck *rootsChecker) hasHolderFromBeforeRestore(w *env, state *cluster.State, path string) bool {
+// hasOutdatedHolders reports whether the backup of a restored state is from before the build of a path, or lists a holder
+// that has released the path since. The latter happens if a VM was moved or deleted after the backup.
+func (ck *rootsChecker) hasOutdatedHolders(w *env, state *cluster.State, path string) bool {
+	if len(w.Backup.Holders(path)) == 0 {
+		return true
+	}
 	return slices.ContainsFunc(state.Holders(path), func(host uint64) bool {
 		generation, hasReleased := ck.releasedIn[staleRoot{host: host, path: path}]
 		return hasReleased && generation < w.Generation

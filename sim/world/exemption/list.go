@@ -457,7 +457,7 @@ var (
 	})
 	RootDroppedBeforeRestore = add(Exemption{
 		Name:     "RootDroppedBeforeRestore",
-		Excuses:  "A host releases the last copy of a path that the restored state no longer lists there, because the listed holders have released it since.",
+		Excuses:  "A host releases the last copy of a path that the restored state does not list there, and that had no holder in the backup, or whose holders have released it since.",
 		Page:     "spec/nix.md",
 		Sentence: "A restore of the cluster's state does not take back a release either.",
 	})

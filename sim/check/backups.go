@@ -311,8 +311,21 @@ func (ck *backupsChecker) checkRate(w *env) {
 		if duty.period() == 0 || duty.uid == backup.ClusterUID { // the cluster follows each other backup
 			continue
 		}
-		if count := ck.countSince(state, duty.uid, start); int64(count) > int64(window)/duty.period()+extra {
+
+		limit := (int64(window)/duty.period() + extra) * subjectsWith(state, duty.uid)
+		if count := ck.countSince(state, duty.uid, start); int64(count) > limit {
 			w.FailRun(BackupIsDue, "%s (%s) has got %d backups in %v", duty.name, duty.schedule, count, window)
 		}
 	}
+}
+
+// subjectsWith returns how many subjects may have a uid. That is one, except for a volume that several VMs write in turn.
+func subjectsWith(state *cluster.State, uid string) int64 {
+	var writers int64
+	for _, isReadOnly := range state.VolumeUses(uid) {
+		if !isReadOnly {
+			writers++
+		}
+	}
+	return max(writers, 1)
 }

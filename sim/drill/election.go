@@ -170,8 +170,14 @@ func (w *env) watchLeases(disturbed *world.Machine) *leaseWatch {
 		}
 	}
 
+	// The stall of a shim can outlast the healing. That shim then acts on a deadline that it has read long ago.
+	isStalled := map[*world.Guest]bool{}
+	w.EachGuest(func(g *world.Guest) { isStalled[g] = g.Dir.Shim != nil && g.Dir.Shim.Busy })
+
 	world.Observe(w.World, func(e world.GuestSuspended) {
-		if guest := e.Guest; guest.Machine != disturbed || watch.includesGuests {
+		guest := e.Guest
+		isWatched := guest.Machine != disturbed || watch.includesGuests
+		if isWatched && !isStalled[guest] {
 			note(guest.Machine, guest.Dir.Lease.Ms, guest.Instance.String()+" was suspended")
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
@@ -95,13 +96,15 @@ func (w *env) whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Pla
 	return ""
 }
 
-// hadDataOn reports whether a host had the snapshot of a VM, or one of its volumes, before the last entry.
+// hadDataOn reports whether a host had the snapshot of a VM, one of its volumes, or the shares that tie it, before the last entry.
 func (w *env) hadDataOn(vm *logv1.VM, node uint64) bool {
 	wasThere := func(volume *logv1.ClusterVolume) bool {
 		isFound := slices.ContainsFunc(volume.GetLocating().GetFound(), func(c *logv1.FoundCopy) bool { return c.NodeId == node })
 		return newest.Holds(vm, volume) && (hasFileOn(volume, node) || isFound)
 	}
-	return vm.Restore.GetNodeId() == node || newest.Any(w.before, wasThere)
+	old := w.before.VM(vm.Name)
+	wasTiedThere := old.GetUid() == vm.Uid && old.ShareNodeId == node && record.IsTiedByShare(old)
+	return vm.Restore.GetNodeId() == node || wasTiedThere || newest.Any(w.before, wasThere)
 }
 
 // checkPriority checks that no waiting VM has a higher priority and no greater needs. Only process

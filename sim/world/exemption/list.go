@@ -427,9 +427,9 @@ var (
 	})
 	DataOnFullHost = add(Exemption{
 		Name:     "DataOnFullHost",
-		Excuses:  "A VM is placed on a host with a nearly full disk, which has one of its volumes or its snapshot.",
+		Excuses:  "A VM is placed on a host with a nearly full disk, which has one of its volumes, its snapshot, or the shares that tie it.",
 		Page:     "spec/promises.md",
-		Sentence: "A host with a nearly full disk still gets the VMs whose disks, volumes or snapshot it has.",
+		Sentence: "A host with a nearly full disk still gets the VMs whose disks, volumes, shares or snapshot it has.",
 	})
 	UnfinishedPass = add(Exemption{
 		Name:     "UnfinishedPass",

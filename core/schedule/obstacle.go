@@ -258,7 +258,7 @@ func appendStateObstacles(to []Obstacle, h *Host, need *Requirements) []Obstacle
 	return to
 }
 
-// hasDataOn reports whether a host has the VM's snapshot, or one of its disks or volumes.
+// hasDataOn reports whether a host has the VM's snapshot, one of its disks or volumes, or the shares that tie it.
 func (n *Requirements) hasDataOn(host uint64) bool {
 	return n.Only == host || slices.ContainsFunc(n.Local, func(l Local) bool { return l.IsOn(host) })
 }

@@ -319,13 +319,15 @@ func (ck *backupsChecker) checkRate(w *env) {
 	}
 }
 
-// subjectsWith returns how many subjects may have a uid. That is one, except for a volume that several VMs write in turn.
+// subjectsWith returns how many subjects have a uid. That is one, except for a volume that several VMs write in turn.
 func subjectsWith(state *cluster.State, uid string) int64 {
-	var writers int64
-	for _, isReadOnly := range state.VolumeUses(uid) {
-		if !isReadOnly {
-			writers++
+	first, _ := backup.SubjectOf(state, uid)
+	count := int64(1)
+	for vm := range state.VolumeUses(uid) {
+		subject, _ := backup.SubjectOf(state, vm.Uid)
+		if subject.UID != first.UID && slices.Contains(subject.VolumeUIDs(), uid) {
+			count++
 		}
 	}
-	return max(writers, 1)
+	return count
 }

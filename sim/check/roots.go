@@ -34,6 +34,8 @@ type rootsChecker struct {
 	releasedIn map[staleRoot]uint64
 	// droppedAtRestore is dropped in the first state after the latest restore. It is nil until that state is followed.
 	droppedAtRestore map[staleRoot]bool
+	// savedRoots has the roots in the backup of the latest restore, by path.
+	savedRoots map[string][]*logv1.StoreRoot
 	// hasNewEntry is true from an entry until the next followed state.
 	hasNewEntry bool
 }
@@ -55,6 +57,7 @@ func (ck *rootsChecker) subscribe(w *env) {
 	on(w, func(e world.StateFollowed) { ck.onState(w, e) })
 	on(w, func(e world.RootsChanged) { w.checkRoots(e.Machine) })
 	on(w, func(e world.StoreLost) { maps.Copy(ck.harmed, e.Machine.Nix.Paths) })
+	on(w, func(world.RestoreBegun) { ck.loadSavedRoots(w.Backup) })
 	on(w, func(world.ClusterRestored) { ck.droppedAtRestore = nil })
 	on(w, func(e world.RootReleased) { ck.onRelease(w, e) })
 }
@@ -106,6 +109,16 @@ func (ck *rootsChecker) loadBuilds(state *cluster.State) {
 	})
 	for snapshot := range state.Snapshots {
 		ck.recordBuild(snapshot.Spec, snapshot.Runner)
+	}
+}
+
+// loadSavedRoots must precede the restore, which modifies the backup's state.
+func (ck *rootsChecker) loadSavedRoots(backup *cluster.State) {
+	ck.savedRoots = map[string][]*logv1.StoreRoot{}
+	for _, stored := range backup.AllRecords() {
+		if root, isRoot := stored.(*logv1.StoreRoot); isRoot {
+			ck.savedRoots[root.StorePath] = append(ck.savedRoots[root.StorePath], root)
+		}
 	}
 }
 
@@ -236,7 +249,9 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 			return true
 		}
 
-		wasDroppedInBackup := ck.droppedAtRestore[staleRoot{host: e.Machine.ID, path: e.Path}]
+		isOfThisHost := func(root *logv1.StoreRoot) bool { return root.NodeId == e.Machine.ID }
+		wasSaved := slices.ContainsFunc(ck.savedRoots[e.Path], isOfThisHost)
+		wasDroppedInBackup := !wasSaved && ck.droppedAtRestore[staleRoot{host: e.Machine.ID, path: e.Path}]
 		if !w.Excuses(exemption.RootDroppedBeforeRestore, wasDroppedInBackup && ck.hasOutdatedHolders(w, state, e.Path)) {
 			w.FailRun(SystemsAreKept, "%s releases the last copy of %s, which %s names", e.Machine.Name, e.Path, vm.Name)
 		}
@@ -247,7 +262,7 @@ func (ck *rootsChecker) onRelease(w *env, e world.RootReleased) {
 // hasOutdatedHolders reports whether the backup of a restored state is from before the build of a path, or lists a holder
 // that has released the path since. The latter happens if a VM was moved or deleted after the backup.
 func (ck *rootsChecker) hasOutdatedHolders(w *env, state *cluster.State, path string) bool {
-	if len(w.Backup.Holders(path)) == 0 {
+	if !slices.ContainsFunc(ck.savedRoots[path], (*logv1.StoreRoot).GetHeld) {
 		return true
 	}
 	return slices.ContainsFunc(state.Holders(path), func(host uint64) bool {

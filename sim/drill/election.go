@@ -170,14 +170,17 @@ func (w *env) watchLeases(disturbed *world.Machine) *leaseWatch {
 		}
 	}
 
-	// The stall of a shim can outlast the healing. That shim then acts on a deadline that it has read long ago.
+	// The stall of a shim can outlast the healing. That shim then acts once on a deadline that it has read long ago.
 	isStalled := map[*world.Guest]bool{}
 	w.EachGuest(func(g *world.Guest) { isStalled[g] = g.Dir.Shim != nil && g.Dir.Shim.Busy })
 
 	world.Observe(w.World, func(e world.GuestSuspended) {
 		guest := e.Guest
 		isWatched := guest.Machine != disturbed || watch.includesGuests
-		if isWatched && !isStalled[guest] {
+		wasStalled := isStalled[guest]
+		delete(isStalled, guest)
+
+		if isWatched && !w.Excuses(exemption.StalledShim, wasStalled) {
 			note(guest.Machine, guest.Dir.Lease.Ms, guest.Instance.String()+" was suspended")
 		}
 	})

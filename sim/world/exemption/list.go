@@ -317,6 +317,12 @@ var (
 		Page:     "spec/leases.md",
 		Sentence: "The second election timeout may outlast the default lease, so VMs are suspended until their host has found the new leader.",
 	})
+	StalledShim = add(Exemption{
+		Name:     "StalledShim",
+		Excuses:  "A guest is suspended once during a drill, if its shim has been stalled since before that drill.",
+		Page:     "spec/leases.md",
+		Sentence: "The shim may suspend the VM until it has read the renewed lease.",
+	})
 	SourceOfStoppedVM = add(Exemption{
 		Name:     "SourceOfStoppedVM",
 		Excuses:  "A stopped VM is placed on any host that has its disks, so that they can move from there.",

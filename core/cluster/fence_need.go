@@ -187,7 +187,9 @@ func (s *State) replacesCopy(trial, unfenced *tx, node *logv1.Node, volumes []*l
 	// The two trials may choose different hosts for the same copy, so the hosts are not compared. If a volume needs
 	// one more copy than it gets without the fence, the next call shows that, after the leader has planned the first.
 	return slices.ContainsFunc(volumes, func(before *logv1.ClusterVolume) bool {
-		return trial.hasAddedCopy(before) && !unfenced.hasAddedCopy(before)
+		// A copy can't be filled while its writer stays on a silent host, although it may follow another disk of its VM.
+		hasSource := trial.nodeResponds(trial.Volume(before.Name).GetNodeId())
+		return hasSource && trial.hasAddedCopy(before) && !unfenced.hasAddedCopy(before)
 	})
 }
 

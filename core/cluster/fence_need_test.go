@@ -186,6 +186,19 @@ func TestMirrorKeepsItsTimeToReturnWhenAnotherDiskLacksItsCopy(t *testing.T) {
 	s.wantFenceAwaited("dog", absence, true)
 }
 
+// Seed 6117518: the fence would promote one disk on another host, and plan a copy of the other disk there.
+func TestCopyWithoutSourceDoesNotAwaitFence(t *testing.T) {
+	s := copiesScene(t)
+	data := proto.CloneOf(s.Volume("data"))
+	data.Copies[0].NodeId = s.node("dog").Id
+	s.suspect("ant", true)
+	s.suspect("bee", true)
+
+	s.known.tampered = true
+	s.lastTx().putRecord(volumeKey(data.Name), data)
+	s.wantFenceAwaited("ant", 20*record.Second, false)
+}
+
 func TestAbsentWriterOfStoppedVMAwaitsFenceWhenItIsToBeReplaced(t *testing.T) {
 	s := copiesScene(t)
 	absence := int64(s.Settings().CopyAbsenceMs) * record.Millisecond

@@ -173,9 +173,10 @@ func (m *Machine) PowerOn() {
 	}
 }
 
-// drawClock returns the clock of a new boot. Half of all clocks drift as much as the settings allow.
+// drawClock returns the clock of a new boot. Half of all clocks drift as much as the first settings allow.
+// A raised drift doesn't count, because a later request or a restore can take it back.
 func (m *Machine) drawClock() clock.Clock {
-	drift := float64(m.w.Settings.GetDriftPpm()) / 1e6
+	drift := float64(m.w.Config.Settings.GetDriftPpm()) / 1e6
 	start := chance.Uniform(m.Rand, time.Second, 30*time.Second)
 	anyRate := 1 - drift + 2*drift*m.Rand.Float64()
 	return clock.Clock{

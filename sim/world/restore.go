@@ -79,6 +79,9 @@ func (w *World) RestoreCluster(m *Machine) {
 		identity.Key = m.NewKey()
 	}
 
+	// The restore takes back a kill time that was raised after the backup.
+	w.SlowestKill = min(w.SlowestKill, time.Duration(w.Backup.Settings().GetKillMs())*time.Millisecond)
+
 	clear(w.admissions) // a signature is for one generation
 	Emit(w, RestoreBegun{})
 	identity, batch, err := core.Restore(identity, w.Backup, core.Restoring{MaxClusterVersion: m.MaxClusterVersion}, m.coreTime())

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -18,6 +19,8 @@ type importsChecker struct {
 	copies   map[string]*copyMade // by the uid of a volume that the state has awaited from a share; nil: not copied yet
 	outdated map[original]string  // the name of the VM whose disk is newer
 	named    map[string][]string  // by the uid of a VM: the paths that users have permitted, since its last import of them
+	// importedOn has the machine of each node on which an import has run. A wiped machine no longer has its id.
+	importedOn map[uint64]*world.Machine
 }
 
 // original is a directory of a machine.
@@ -48,6 +51,7 @@ func (ck *importsChecker) subscribe(w *env) {
 // loadState begins again. A restored cluster may have forgotten an import, and only the list of the real host covers that.
 func (ck *importsChecker) loadState(state *cluster.State) {
 	*ck = importsChecker{starts: map[original]int{}, copies: map[string]*copyMade{}, outdated: map[original]string{}, named: map[string][]string{}}
+	ck.importedOn = map[uint64]*world.Machine{}
 	state.VMs("", func(vm *logv1.VM) bool {
 		ck.named[vm.Uid] = slices.Clone(vm.ReusedOriginals)
 		return true
@@ -65,7 +69,7 @@ func (ck *importsChecker) onEntry(w *env, accepted *logv1.Command) {
 			ck.named[vm.Uid] = append(ck.named[vm.Uid], path)
 
 			// The user has decided that the share is the data of its VM again.
-			share := original{w.ByID(vm.ShareNodeId), path}
+			share := original{cmp.Or(w.ByID(vm.ShareNodeId), ck.importedOn[vm.ShareNodeId]), path}
 			if ck.outdated[share] == vm.Name && bootspec.WritesPath(bootspec.DataUses(vm.Spec, nil), path) {
 				delete(ck.outdated, share)
 			}
@@ -109,6 +113,7 @@ func (ck *importsChecker) onCopy(w *env, e world.OriginalCopied) {
 	}
 
 	ck.checkIsCurrent(w, share, e.Volume.Owner)
+	ck.importedOn[e.Machine.ID] = e.Machine
 	ck.copies[e.Volume.Uid] = &copyMade{original: share, starts: ck.starts[share]}
 }
 

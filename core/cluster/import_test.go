@@ -170,6 +170,18 @@ func TestOriginalInASharedPathIsOutdatedOnAllHosts(t *testing.T) {
 	}
 }
 
+// The machine may have lost its data directory, kept the original, and joined under another name.
+func TestOriginalOfARemovedHostIsOutdatedOnAllHosts(t *testing.T) {
+	s := importedScene(t)
+	s.fence("n2", epochFenced, epochFencedLong)
+	s.accept(&logv1.RemoveNodeOp{Name: "n2", Lost: true})
+
+	other := sharingOn(s, "n3", "other", varShare)
+	s.refuseWith(other, "is out of date")
+	other.ReuseOriginals = []string{varShare}
+	s.accept(other)
+}
+
 func TestImportIsRefusedWhileAnotherVMUsesThePath(t *testing.T) {
 	s := dbWithSharesScene(t)
 	update := &logv1.UpdateVMOp{Name: "db", Spec: dbWithImports(), Restart: true}

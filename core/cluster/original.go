@@ -108,7 +108,10 @@ func (s *State) findOriginal(used string, host *logv1.Node, isTakeOver bool) *lo
 	for original, node := range overlapping(&s.idx.Originals, used) {
 		record := s.importRecord(original, node)
 		concernsUse := isTakeOver || !record.TakeOver
-		if concernsUse && mayBeSamePath(used, host, original, node, s.NodeByName(node)) {
+
+		// The machine of a removed node may have joined again under any name, with the original and without its list of imports.
+		originalHost := s.NodeByName(node)
+		if concernsUse && (originalHost == nil || mayBeSamePath(used, host, original, node, originalHost)) {
 			return record
 		}
 	}

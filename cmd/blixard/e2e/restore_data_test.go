@@ -86,7 +86,7 @@ func TestVMIsRestoredInAnotherCluster(t *testing.T) {
 	other.expectOutput(`^ran\n$`, "run", "--rm", "--pull", "never", image, "echo", "ran")
 
 	c.backUp()
-	c.awaitResult(failure.ExitPartial, "also writes to the repository", "backup", "status")
+	c.awaitResult(failure.ExitPartial, "has written to the repository", "backup", "status")
 }
 
 // restoreFrom uses the repository of another cluster, and restores the only backup of a VM there.

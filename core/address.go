@@ -76,6 +76,12 @@ type loggedStart struct {
 	op    *logv1.SetAddressOp
 }
 
+// replacement is the Hello of a waiting server whose start is not recorded yet.
+type replacement struct {
+	id    uint64
+	hello *logv1.Hello
+}
+
 // contact is the volatile state about a server.
 type contact struct {
 	address      string // replaces the address in the state, until addressUntil
@@ -337,39 +343,52 @@ func (s *server) handleHello(from uint64, hello *logv1.Hello) {
 	case isRecorded:
 		s.leading.sendAdmission(node)
 	case s.leading.canReplace(from):
-		s.leading.proposeStart(from, hello)
+		s.leading.queue.replacement = &replacement{from, hello}
+	}
+}
+
+// decideReplacement records the start of a waiting server. That takes the original out of the quorum, as a change of the
+// voters does. So the leader judges it again with the newest state, and the proposal must be empty.
+func (l *leader) decideReplacement(p *proposal, r *replacement) {
+	if !l.canReplace(r.id) {
+		return
+	}
+	if cmd := l.startCommand(r.id, r.hello); cmd != nil && l.queue.admit(cmd) {
+		l.counts.Proposed++
+		l.decide(p, l.withTimes(cmd))
 	}
 }
 
 // canReplace reports whether a server is gone, and the others have a quorum without it. Otherwise
 // a clone would displace a working original, or block it with an entry that can't be committed.
 func (l *leader) canReplace(id uint64) bool {
-	voters := l.state.Meta().Voters
-	active := 0
-	for _, voter := range voters {
-		if voter == l.id.ID || l.isActive(voter) {
-			active++
-		}
-	}
-
 	// A new leader may not have received a message from the original yet.
 	isGone := l.now.Boot-l.electedAt >= contactTimeout && !l.isActive(id)
-	return isGone && active > len(voters)/2
+	active := l.countVotersWithout(id, func(peer uint64, _ progress) bool { return l.isActive(peer) })
+	return isGone && active > len(l.state.Meta().Voters)/2
 }
 
-// proposeStart proposes the last of a disk's numbers, if the log ends with one of the others.
+// proposeStart queues the result of startCommand.
 func (l *leader) proposeStart(id uint64, hello *logv1.Hello) {
+	if cmd := l.startCommand(id, hello); cmd != nil {
+		l.propose(cmd)
+	}
+}
+
+// startCommand returns the command that records the last of a disk's numbers, if the log ends with one of the others.
+// It returns nil otherwise, and for hostProposalRetry after each command.
+func (l *leader) startCommand(id uint64, hello *logv1.Hello) *logv1.Command {
 	peer := l.contactOf(id)
 	previous := l.lastStart(id)
 	newest := hello.Starts[len(hello.Starts)-1]
 	if l.now.Boot < peer.nextProposal || previous == newest {
-		return
+		return nil
 	}
 
 	// Rule 1: another clone of this disk has started since.
 	if !slices.Contains(hello.Starts, previous) {
 		mark.Reach("raft: an outdated clone of a server announces its start")
-		return
+		return nil
 	}
 
 	peer.nextProposal = l.now.Boot + hostProposalRetry
@@ -380,7 +399,7 @@ func (l *leader) proposeStart(id uint64, hello *logv1.Hello) {
 		PreviousStart:    previous,
 		MachineAddresses: hello.MachineAddresses,
 	}
-	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: op}})
+	return &logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: op}}
 }
 
 // sendAdmission sends the snapshot that ends a server's wait. Raft would send only the entries that

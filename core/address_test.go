@@ -560,6 +560,28 @@ func TestCloneDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
 	}
 }
 
+// Of two voters, a clone would need a leader for its admission, and the leader would need its vote.
+func TestCloneDoesNotReplaceServerThatADemotionHasCountedOn(t *testing.T) {
+	s := newAddressCluster(t, 3)
+	s.submit(&logv1.Command{Op: &logv1.Command_SetVoter{SetVoter: &logv1.SetVoterOp{Name: "b"}}})
+
+	// The change of the voters is still under way when c is gone, and its clone starts.
+	s.drop = func(_ *addressNode, m Message) bool { return m.Raft.GetType() == raftpb.MsgApp }
+	s.run(second)
+	original := s.stop("c")
+	s.run(3 * second)
+	clone := s.start(original, Config{Address: "x"})
+	s.run(second)
+	s.drop = nil
+	s.run(5 * second)
+	expectEqual(t, "the number of voters", len(s.at["a"].node.State().Meta().Voters), 2)
+
+	s.reconnect(original)
+
+	s.expectMember(original)
+	s.expectWait(clone, WaitsForOriginal)
+}
+
 func TestMovedServerWithHigherTermIsAdmitted(t *testing.T) {
 	s := newAddressCluster(t, 3)
 	c := s.stop("c")

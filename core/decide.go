@@ -70,6 +70,7 @@ const maxQueuedBytes = 64 << 20
 // queue has the work that waits for the next batch, in the order in which the batch takes it.
 type queue struct {
 	isConfigDue bool         // a change of the voters may be due
+	replacement *replacement // its server repeats the Hello
 	bugs        []*logv1.Bug // found outside of decisions
 	own         []*logv1.Command
 	reporters   []*hostView // with a heartbeat in hostView.unreported
@@ -235,7 +236,7 @@ func (l *leader) mayDecide() bool {
 // decideQueued decides the next batch, if one is due, and proposes it.
 func (l *leader) decideQueued() {
 	q := &l.queue
-	isEmpty := !q.isConfigDue && len(q.bugs)+len(q.own)+len(q.reporters)+len(q.requests) == 0
+	isEmpty := !q.isConfigDue && q.replacement == nil && len(q.bugs)+len(q.own)+len(q.reporters)+len(q.requests) == 0
 	if isEmpty || !l.mayDecide() {
 		return
 	}
@@ -248,6 +249,10 @@ func (l *leader) decideQueued() {
 		if !l.mayDecide() { // this leader hands over
 			return
 		}
+	}
+	if q.replacement != nil && len(p.entries) == 0 {
+		l.decideReplacement(&p, q.replacement)
+		q.replacement = nil
 	}
 
 	// If this leader has just been downgraded, the state must record that before a request raises the cluster version.

@@ -159,28 +159,37 @@ func runsAsServer(n *logv1.Node) bool { return cluster.IsServer(n) && !member.Aw
 // A voter is responsive only if it has replicated the entry at index leaving. Recent activity is not
 // enough, because a delayed message can come from a server that has failed since.
 func (l *leader) canRemoveServer(id, leaving uint64) bool {
-	var remaining, responsive int
-	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
-		if peer == id || t != raft.ProgressTypePeer {
-			return
-		}
-		remaining++
-		hasReplicated := pr.RecentActive && pr.Match >= leaving
-		if hasReplicated || peer == l.id.ID {
-			responsive++
-		}
-	})
+	remaining := len(withMember(l.state.Meta().Voters, id, false))
+	responsive := l.countVotersWithout(id, func(_ uint64, pr progress) bool { return pr.RecentActive && pr.Match >= leaving })
 	mark.ReachIf(responsive <= remaining/2, "votes: a removal would leave no responding quorum")
 	return responsive > remaining/2
 }
 
-// caughtUp reports whether a learner responds and has nearly all of the log. Raft treats a newly
-// added learner as active, so only Match > 0 proves that it has ever responded.
+// countVotersWithout counts this leader, and the voters that respond from their recorded addresses, but not the server id.
+func (l *leader) countVotersWithout(id uint64, responds func(peer uint64, pr progress) bool) (count int) {
+	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
+		if peer == id || t != raft.ProgressTypePeer {
+			return
+		}
+		if peer == l.id.ID || (responds(peer, pr) && l.hasAcknowledgedAddress(peer, pr)) {
+			count++
+		}
+	})
+	return count
+}
+
+// hasAcknowledgedAddress reports whether a server has the entry that recorded its address. Raft treats a newly added
+// learner as active, and also an original that a clone has just replaced. Neither has acknowledged that entry.
+func (l *leader) hasAcknowledgedAddress(id uint64, pr progress) bool {
+	return pr.Match >= l.state.Node(id).GetPeerRevision()
+}
+
+// caughtUp reports whether a learner responds and has nearly all of the log.
 func (l *leader) caughtUp(id uint64) (ok bool) {
 	const maxLagEntries = 64
 	l.raft.WithProgress(func(peer uint64, _ raft.ProgressType, pr progress) {
 		if peer == id {
-			hasResponded := pr.RecentActive && pr.Match > 0
+			hasResponded := pr.RecentActive && l.hasAcknowledgedAddress(id, pr)
 			ok = hasResponded && pr.Match+maxLagEntries >= l.raft.BasicStatus().GetCommit()
 		}
 	})

@@ -23,6 +23,7 @@ func hasServer(id uint64, state logv1.ServerState) func(*rig) {
 	return func(r *rig) {
 		n := r.addNode(id, state)
 		n.Revision = diskRevision
+		n.PeerRevision = 1
 		n.Standby = true
 		n.Start = rigSeed
 
@@ -36,6 +37,14 @@ func hasServer(id uint64, state logv1.ServerState) func(*rig) {
 // hasUnrecordedLearner adds a learner to the Raft configuration, while its record is still that of a joining server.
 func hasUnrecordedLearner(id uint64) func(*rig) {
 	return func(r *rig) { r.with(hasServer(id, learner), hasServer(id, joining)) }
+}
+
+// hasMovedServer is hasServer with an address that the last entry on the disk has recorded.
+func hasMovedServer(id uint64, state logv1.ServerState) func(*rig) {
+	return func(r *rig) {
+		hasServer(id, state)(r)
+		r.records["n/"+string(indexKey(id))].(*logv1.Node).PeerRevision = diskRevision
+	}
 }
 
 func hasVoters(ids ...uint64) func(*rig) { return func(r *rig) { r.meta.Voters = ids } }
@@ -96,6 +105,10 @@ func TestLeaderPromotesLearnerThatHasCaughtUp(t *testing.T) {
 		"a learner with an empty log is not promoted, however short the log is": {
 			state:        edits{hasServer(fourthID, learner), logIsShorterThanAllowedLag},
 			acknowledged: map[uint64]uint64{fourthID: 0},
+		},
+		"a learner is not promoted for the answer of an original that a clone has replaced": {
+			state:        edits{hasMovedServer(fourthID, learner)},
+			acknowledged: map[uint64]uint64{fourthID: diskRevision - 1},
 		},
 		"a learner is not promoted without an open vote": {
 			state:        edits{hasServer(fourthID, learner), noVoteIsOpen},
@@ -158,6 +171,15 @@ func TestLeaderDemotesVoterOnlyIfTheRestHasQuorum(t *testing.T) {
 		},
 		"the voter that the quorum needs keeps its vote": {
 			state: edits{func(r *rig) { r.peer.Demoted = true }},
+		},
+		"an original that a clone has replaced does not complete the quorum": {
+			state:        edits{func(r *rig) { r.peer.Demoted = true }, hasMovedServer(thirdID, voting)},
+			acknowledged: map[uint64]uint64{thirdID: diskRevision - 1},
+		},
+		"the clone completes it": {
+			state:        edits{func(r *rig) { r.peer.Demoted = true }, hasMovedServer(thirdID, voting)},
+			acknowledged: map[uint64]uint64{thirdID: diskRevision},
+			want:         newConfChange(raftpb.ConfChangeAddLearnerNode, peerID),
 		},
 	}, expectConfigChange)
 }

@@ -411,6 +411,10 @@ var checkerBugs = []Mutant{
 		Name: "RollbackTooFar", What: "a rollback gives back the oldest spec that is kept",
 		Caught: []string{rollback},
 	},
+	{
+		Name: "RestoreMakesVMTemporary", What: "a restore in place gives a lasting VM the delete_after_end of its backup",
+		Caught: []string{check.RestoresData}, Story: restoreBackupOfTemporaryVM,
+	},
 	// volumes
 	{
 		Name: "PersistentDiskGetsReplace", What: "an update gives on_host_loss replace to a VM with a persistent disk",

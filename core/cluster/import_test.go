@@ -172,14 +172,22 @@ func TestOriginalInASharedPathIsOutdatedOnAllHosts(t *testing.T) {
 
 // The machine may have lost its data directory, kept the original, and joined under another name.
 func TestOriginalOfARemovedHostIsOutdatedOnAllHosts(t *testing.T) {
-	s := importedScene(t)
-	s.fence("n2", epochFenced, epochFencedLong)
-	s.accept(&logv1.RemoveNodeOp{Name: "n2", Lost: true})
+	for name, afterRemoval := range map[string]func(*scene){
+		"its name is free":             func(*scene) {},
+		"another machine has its name": func(s *scene) { s.addHost("n2") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := importedScene(t)
+			s.fence("n2", epochFenced, epochFencedLong)
+			s.accept(&logv1.RemoveNodeOp{Name: "n2", Lost: true})
+			afterRemoval(s)
 
-	other := sharingOn(s, "n3", "other", varShare)
-	s.refuseWith(other, "is out of date")
-	other.ReuseOriginals = []string{varShare}
-	s.accept(other)
+			other := sharingOn(s, "n3", "other", varShare)
+			s.refuseWith(other, "may be out of date")
+			other.ReuseOriginals = []string{varShare}
+			s.accept(other)
+		})
+	}
 }
 
 func TestImportIsRefusedWhileAnotherVMUsesThePath(t *testing.T) {

@@ -103,6 +103,14 @@ func mayBeSamePath(used string, host *logv1.Node, original, originalNode string,
 	return isSharedOn(host) && (originalHost.GetHost().GetFacts() == nil || isSharedOn(originalHost))
 }
 
+// hostOfRecord returns the node on which an import has read its files, or nil if that node was removed.
+func (s *State) hostOfRecord(record *logv1.ImportRecord) *logv1.Node {
+	if node := s.NodeByName(record.Node); node.GetId() == record.NodeId && !node.GetLost() {
+		return node
+	}
+	return nil
+}
+
 // findOriginal returns the record of an import whose files a path on a host may lead to, or nil. The host may be nil.
 func (s *State) findOriginal(used string, host *logv1.Node, isTakeOver bool) *logv1.ImportRecord {
 	for original, node := range overlapping(&s.idx.Originals, used) {
@@ -110,7 +118,7 @@ func (s *State) findOriginal(used string, host *logv1.Node, isTakeOver bool) *lo
 		concernsUse := isTakeOver || !record.TakeOver
 
 		// The machine of a removed node may have joined again under any name, with the original and without its list of imports.
-		originalHost := s.NodeByName(node)
+		originalHost := s.hostOfRecord(record)
 		if concernsUse && (originalHost == nil || mayBeSamePath(used, host, original, node, originalHost)) {
 			return record
 		}
@@ -246,7 +254,11 @@ func (s *State) checkOriginals(vm, old *logv1.VM) *logv1.Response {
 	case record != nil:
 		mark.Reach("imports: a VM is to use the original of another one")
 		day := record.Time.AsTime().Format("2006-01-02")
-		return refuse(code, text.OriginalImported, record.Path, record.Node, record.Vm, day, text.ReuseFlags.With(outdated...))
+		reason := text.OriginalImported
+		if s.hostOfRecord(record) == nil {
+			reason = text.OriginalOfRemovedHost
+		}
+		return refuse(code, reason, record.Path, record.Node, record.Vm, day, text.ReuseFlags.With(outdated...))
 	}
 	return nil
 }
@@ -310,6 +322,12 @@ func (tx *tx) recordOriginal(record *logv1.ImportRecord, vm *logv1.VM) {
 	present := tx.importRecord(record.Path, record.Node)
 	if record.TakeOver && present != nil && !present.TakeOver {
 		return
+	}
+
+	// The record replaces that of an earlier node with this name, whose machine may still have its files.
+	record.NodeId = tx.NodeByName(record.Node).GetId()
+	if present != nil && present.NodeId != record.NodeId {
+		record.NodeId = 0
 	}
 
 	record.Vm = vm.Name

@@ -41,6 +41,9 @@ var (
 
 	OriginalImported = define("OriginalImported", "%[1]s on %[2]s is out of date, because the VM %[3]s has imported it into a disk on %[4]s",
 		"the newer data are in that disk or its backups; to use the outdated files anyway, add %[5]s")
+	OriginalOfRemovedHost = define("OriginalOfRemovedHost",
+		"%[1]s may be out of date: the VM %[3]s has imported it into a disk on %[4]s, and its removed host %[2]s may have joined again under any name",
+		"if the path has other files here, or to use the outdated ones anyway, add %[5]s")
 	OwnOriginalImported = define("OwnOriginalImported", "%[1]s is out of date, because the VM %[2]s has imported it into a disk",
 		"to return to the files from before the import, add %[3]s")
 	HostHasOriginal = define("HostHasOriginal",

@@ -3950,9 +3950,11 @@ type ImportRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Path  string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
 	// The name of the host, which a machine keeps when it joins again.
-	Node string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	Vm   string                 `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
-	Time *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// The id of that host, because another machine can take its name. 0: several nodes with that name have had such files.
+	NodeId uint64                 `protobuf:"varint,7,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Vm     string                 `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
+	Time   *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
 	// The path is the directory of a take-over. It may contain shares that are used in place, so only another take-over is refused.
 	TakeOver      bool `protobuf:"varint,6,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4001,6 +4003,13 @@ func (x *ImportRecord) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *ImportRecord) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
 }
 
 func (x *ImportRecord) GetVm() string {
@@ -4365,10 +4374,11 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x123\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x17.blixard.log.v1.VerdictR\bverdicts\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x93\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xac\x01\n" +
 	"\fImportRecord\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x17\n" +
+	"\anode_id\x18\a \x01(\x04R\x06nodeId\x12\x0e\n" +
 	"\x02vm\x18\x03 \x01(\tR\x02vm\x12.\n" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1b\n" +
 	"\ttake_over\x18\x06 \x01(\bR\btakeOver*\xaf\x04\n" +

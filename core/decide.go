@@ -250,8 +250,30 @@ func (l *leader) decideQueued() {
 			return
 		}
 	}
-	if q.replacement != nil && len(p.entries) == 0 {
-		l.decideReplacement(&p, q.replacement)
+
+	// A change of the voters has a batch of its own. A leader that gives up its vote with a longer log than the
+	// remaining voters would not vote for them, and they need that vote until they learn of the commit.
+	if len(p.entries) == 0 {
+		l.decideWork(&p)
+	}
+
+	// Raft drops a proposal only if this leader has left the configuration. The next leader gets the commands again.
+	if len(p.entries) > 0 {
+		err := l.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.id.ID), Entries: p.entries})
+		if err == nil {
+			q.proposedUntil = l.state.Revision() + uint64(len(p.entries))
+			return
+		}
+		l.counts.Dropped += uint64(len(p.entries))
+	}
+	q.endBatch()
+}
+
+// decideWork fills an empty proposal from the queue.
+func (l *leader) decideWork(p *proposal) {
+	q := &l.queue
+	if q.replacement != nil {
+		l.decideReplacement(p, q.replacement)
 		q.replacement = nil
 	}
 
@@ -264,23 +286,12 @@ func (l *leader) decideQueued() {
 	}
 
 	// A fence must not wait behind a flood of requests. Each list has its own share of the batch, so none starves.
-	q.own = takeShare(&p, l.batchBytes, q.own, func(cmd *logv1.Command) { l.decide(&p, cmd) })
-	q.reporters = takeShare(&p, l.batchBytes, q.reporters, func(view *hostView) { l.decideReport(&p, view) })
-	q.requests = takeShare(&p, l.batchBytes, q.requests, func(cmd *logv1.Command) {
+	q.own = takeShare(p, l.batchBytes, q.own, func(cmd *logv1.Command) { l.decide(p, cmd) })
+	q.reporters = takeShare(p, l.batchBytes, q.reporters, func(view *hostView) { l.decideReport(p, view) })
+	q.requests = takeShare(p, l.batchBytes, q.requests, func(cmd *logv1.Command) {
 		q.requestBytes -= proto.Size(cmd)
-		l.decide(&p, cmd)
+		l.decide(p, cmd)
 	})
-
-	// Raft drops a proposal only if this leader has left the configuration. The next leader gets the commands again.
-	if len(p.entries) > 0 {
-		err := l.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.id.ID), Entries: p.entries})
-		if err == nil {
-			q.proposedUntil = l.state.Revision() + uint64(len(p.entries))
-			return
-		}
-		l.counts.Dropped += uint64(len(p.entries))
-	}
-	q.endBatch()
 }
 
 // proposal is a batch with its entries.

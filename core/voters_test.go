@@ -183,3 +183,31 @@ func TestLeaderDemotesVoterOnlyIfTheRestHasQuorum(t *testing.T) {
 		},
 	}, expectConfigChange)
 }
+
+// The remaining voter has the change, but doesn't know that it is committed. So it needs the vote of the old leader,
+// which would refuse it if its own log were longer.
+func TestRemainingVoterIsElectedAfterTheLeaderHasDemotedItself(t *testing.T) {
+	s := newAddressCluster(t, 2)
+	a := s.at["a"]
+	b := s.at["b"]
+	s.run(300 * milli) // after Raft's check of the quorum, no server counts as active
+	s.submit(&logv1.Command{Op: &logv1.Command_SetVoter{SetVoter: &logv1.SetVoterOp{Name: "a"}}})
+	s.deliver(b, a, helloEnvelope(&logv1.Hello{Address: "b", Stopping: true}), nil) // so b is no successor
+	a.node.server.leading.queueRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "absent"}}})
+
+	// The first entry of the next batch is the last that b receives.
+	isCutOff := false
+	s.drop = func(from *addressNode, m Message) (drops bool) {
+		drops = isCutOff && from == a
+		if len(m.Raft.GetEntries()) > 0 {
+			m.Raft.Entries = m.Raft.Entries[:1]
+			isCutOff = true
+		}
+		return drops
+	}
+	s.run(second)
+	expectEqual(t, "the voters that a knows", len(a.node.State().Meta().Voters), 1)
+	s.drop = nil
+
+	expectEqual(t, "the next leader", s.leader().node.id.Name, "b")
+}

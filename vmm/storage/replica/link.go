@@ -191,7 +191,7 @@ func (w *Writer) hangUp(l *link) {
 	for _, message := range unanswered {
 		switch message.kind {
 		case Verify:
-			message.scrub.isWaiting = false
+			message.scrub.verifying--
 		case Fetch:
 			w.askNextSource(message.fetch)
 		}

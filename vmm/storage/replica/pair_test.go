@@ -20,7 +20,7 @@ var (
 	errCrash    = errors.New("the power was cut")
 )
 
-// memoryCopy fails to read the byte '!'.
+// memoryCopy fails to read the byte '!', and has holes for its zeros.
 type memoryCopy struct {
 	data          []byte
 	label         *logv1.CopyLabel
@@ -40,6 +40,9 @@ func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
 	if bytes.ContainsRune(data, '!') {
 		c.failedReads++
 		return nil, errBadBlock
+	}
+	if isZero(data) {
+		return nil, nil
 	}
 	c.read += len(data)
 	return bytes.Clone(data), nil

@@ -4,9 +4,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+// maxHoleMessages is the most messages of a scrub that are under way together. All but the last are about holes.
+const maxHoleMessages = 16
+
 // scrub carries out a Verification. Its hashes travel in the stream of the writes, so both copies are compared at the
-// same point of their history while the guest continues. One message is under way at a time, because the guest's
-// flushes wait behind it.
+// same point of their history while the guest continues. Only one message about data is under way at a time, because
+// the guest's flushes wait behind it. Holes cost a mirror nearly nothing, so several share a round trip.
 type scrub struct {
 	request    *logv1.Verification
 	total      uint64   // chunks
@@ -15,8 +18,8 @@ type scrub struct {
 	toFetch    chunkSet // to overwrite in the local file
 	differing  chunkSet // the result
 
-	isWaiting bool // for the answer to a Verify
-	fetching  int  // unanswered fetches
+	verifying int // unanswered messages of the kind Verify
+	fetching  int // unanswered fetches
 	// The mirror and the local file must be durable up to these numbers before the result is reported.
 	lastRepair, lastLocalRepair uint64
 }
@@ -44,7 +47,7 @@ func (s *scrub) changesWriter() bool {
 	return s.request.Resolution == logv1.Resolution_RESOLUTION_KEEP_MIRROR
 }
 
-func (s *scrub) isUnderWay() bool { return s.isWaiting || s.fetching > 0 }
+func (s *scrub) isUnderWay() bool { return s.verifying > 0 || s.fetching > 0 }
 
 func (s *scrub) hasWork() bool {
 	hasChunks := !s.unverified.isEmpty() || !s.toSend.isEmpty() || !s.toFetch.isEmpty()
@@ -126,8 +129,17 @@ func (w *Writer) continueScrub(l *link) {
 	}
 }
 
-// verifyNext sends the hashes of the next chunks, as the local disk has them.
+// verifyNext verifies the next holes, and the run of data that follows them.
 func (w *Writer) verifyNext(l *link, s *scrub) {
+	for s.verifying < maxHoleMessages && !s.unverified.isEmpty() {
+		if isHole := w.verifyRun(l, s); !isHole {
+			return
+		}
+	}
+}
+
+// verifyRun sends the hashes of the next chunks, as the local disk has them.
+func (w *Writer) verifyRun(l *link, s *scrub) (isHole bool) {
 	offset, length := s.unverified.takeRun(w.config.Run)
 	onUnreadable := func(offset, length uint64) { w.healForScrub(s, offset, length) }
 
@@ -135,18 +147,19 @@ func (w *Writer) verifyNext(l *link, s *scrub) {
 	runs := w.read(offset, length, onUnreadable)
 	w.file.DropCache(offset, length) // a scrub would otherwise displace what guests have cached
 	if len(runs) == 0 {
-		return
+		return false
 	}
 
-	// Only one message may be under way, so the runs after an unreadable chunk wait for another turn.
+	// Only one message about data may be under way, so the runs after an unreadable chunk wait for another turn.
 	for _, postponed := range runs[1:] {
 		s.unverified.add(postponed.offset, postponed.length)
 	}
 
 	first := runs[0]
-	s.isWaiting = true
+	s.verifying++
 	w.allowance -= int64(len(first.data))
 	w.send(l, first.hashMessage(Verify, w.config.Chunk), sent{origin: fromScrub, scrub: s})
+	return first.data == nil && first.length == length
 }
 
 // healForScrub verifies an unreadable chunk of the local file again after it is healed. Otherwise the chunk is a difference.
@@ -165,7 +178,7 @@ func (w *Writer) healForScrub(s *scrub, offset, length uint64) {
 
 // noteAnswer handles the answer to the Verify of the chunks at an offset.
 func (s *scrub) noteAnswer(offset uint64, ack Ack) {
-	s.isWaiting = false
+	s.verifying--
 	s.toSend.addMask(offset, ack.Unreadable)
 
 	differing := ack.Differing &^ ack.Unreadable

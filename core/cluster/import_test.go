@@ -190,6 +190,19 @@ func TestOriginalOfARemovedHostIsOutdatedOnAllHosts(t *testing.T) {
 	}
 }
 
+func TestReuseOnANamesakeKeepsTheRecordOfAnImport(t *testing.T) {
+	s := importedScene(t)
+	s.deleteAndAck("db")
+	s.fence("n2", epochFenced, epochFencedLong)
+	s.accept(&logv1.RemoveNodeOp{Name: "n2", Lost: true})
+	s.addHost("n2", fields{"AllowPaths": []string{"/srv"}})
+
+	s.accept(&logv1.CreateVMOp{Name: "db", Spec: dbWithShares(), ShareNodeId: s.id("n2"), ReuseOriginals: []string{etcShare, varShare}})
+	s.observe("db")
+
+	s.refuseWith(sharingOn(s, "n3", "other", varShare), "may be out of date")
+}
+
 func TestImportIsRefusedWhileAnotherVMUsesThePath(t *testing.T) {
 	s := dbWithSharesScene(t)
 	update := &logv1.UpdateVMOp{Name: "db", Spec: dbWithImports(), Restart: true}

@@ -153,8 +153,9 @@ func (s *State) originalsToAvoid(vm *logv1.VM) (list []schedule.Original) {
 			continue
 		}
 		for original, node := range overlapping(&s.idx.Originals, used) {
-			if !s.importRecord(original, node).TakeOver {
-				add(used, original, s.NodeByName(node))
+			if record := s.importRecord(original, node); !record.TakeOver {
+				add(used, original, s.hostOfRecord(record))
+				add(used, original, s.NodeByName(node)) // it may be the same machine
 			}
 		}
 	}
@@ -310,7 +311,7 @@ func (tx *tx) forgetReusedOriginals(vm *logv1.VM) {
 	for _, reused := range vm.ReusedOriginals {
 		record := tx.importRecord(reused, host)
 		isWritten := bootspec.WritesPath(bootspec.DataUses(vm.Spec, vm.Runner), reused)
-		if isWritten && record.GetVm() == vm.Name {
+		if isWritten && record.GetVm() == vm.Name && record.NodeId == vm.ShareNodeId {
 			tx.deleteRecord(importKey(record))
 		}
 	}

@@ -90,7 +90,7 @@ func TestFullHostKeepsLeaseAndReservations(t *testing.T) {
 		"a VM that is not furthest above does too":  `\b1 /tmp/above.starts`,
 		"the VM of the lost host starts once more":  `\b2 /tmp/moved.starts`,
 		"the VMs reach their limit first":           `\b0 kills on a full machine`,
-		"an event names the remedy":                 `greedy.*Displaced.*--memory-reservation`,
+		"an event names the remedy":                 `greedy.*--memory-reservation.*Displaced`,
 		"stats proposes a reservation":              `above uses 160 MiB and reserves 128 MiB.* Reserve 256m`,
 	} {
 		if !regexp.MustCompile(pattern).Match(out) {

@@ -138,6 +138,18 @@ func (f *file) Read(offset, length uint64) (data []byte, err error) {
 	return binary.Append(nil, binary.LittleEndian, content[first:end])
 }
 
+// HoleLength may take zeros for a hole, or for data.
+func (f *file) HoleLength(offset uint64) (length uint64) {
+	content := f.newest()
+	for i := int(offset / SectorBytes); i < f.sectors && content[i] == 0 && !f.isUnreadable[i]; i++ {
+		length += SectorBytes
+	}
+	if length > 0 && f.tossCoin() {
+		return 0
+	}
+	return length
+}
+
 // Write may fail after any number of sectors.
 func (f *file) Write(offset, length uint64, data []byte) (err error) {
 	first, end := f.checkRange(offset, length)

@@ -144,7 +144,7 @@ func (s *stream) handle(m replica.Message) bool {
 	if garbled {
 		ack = chance.Pick(host.Random(),
 			replica.Ack{},
-			replica.Ack{Kind: m.Kind, Differing: 1 << 63},
+			replica.Ack{Kind: m.Kind, Offset: m.Offset, Length: m.Length, Differing: 1 << 63},
 			replica.Ack{Kind: m.Kind + 1},
 		)
 	}

@@ -448,6 +448,7 @@ func (f memoryFile) Write(offset, length uint64, data []byte) error {
 	return nil
 }
 func (f memoryFile) Size() (uint64, error)                      { return uint64(len(f)), nil }
+func (memoryFile) HoleLength(offset uint64) uint64              { return offset % 200 }
 func (memoryFile) LoadLabel() (*logv1.CopyLabel, error)         { return &logv1.CopyLabel{}, nil }
 func (memoryFile) SaveBeforeImage(uint64, uint64, []byte) error { return nil }
 func (memoryFile) DropCache(uint64, uint64)                     {}
@@ -460,6 +461,7 @@ func FuzzStream(f *testing.F) {
 	for _, m := range []replica.Message{
 		{Kind: replica.Adopt}, {Kind: replica.Write, Offset: 990, Length: 2, Data: []byte("hi")}, {Kind: replica.Write, Length: 1000},
 		{Kind: replica.Check, Length: 100, Data: make([]byte, 64)}, {Kind: replica.FlushWhole}, {Kind: replica.Fetch, Length: 10},
+		{Kind: replica.Verify, Offset: 128, Length: 300},
 		{Kind: replica.Replace, Length: 2, Data: []byte("hi")},
 	} {
 		writeMessage(&seed, m)
@@ -472,7 +474,7 @@ func FuzzStream(f *testing.F) {
 		if ack, err := readAck(bytes.NewReader(data)); err == nil && len(ack.Data) > replica.MaxFetch {
 			t.Fatalf("an answer has %d bytes", len(ack.Data))
 		}
-		config := replica.Config{Block: 16, Chunk: 64, Region: 256, MaxLogged: 4}
+		config := replica.Config{Block: 16, Chunk: 64, Region: 256, Run: 2, MaxLogged: 4}
 		stream, _, err := replica.NewReceiver(config, make(memoryFile, 1000), &logv1.CopyLabel{}).Accept(nil, 1000)
 		for messages := (messageReader{r: bytes.NewReader(data)}); err == nil; {
 			var m replica.Message

@@ -151,8 +151,7 @@ func (f *copyFile) loadLabel() error {
 
 // Read returns a range of the disk, or nil if all of it is a hole.
 func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
-	defer diskWatchdog.end(diskWatchdog.begin())
-	if f.isHole(offset, length) {
+	if f.HoleLength(offset) >= length {
 		return nil, nil
 	}
 
@@ -160,14 +159,19 @@ func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
 	return data, f.readAt(data, offset)
 }
 
-func (f *copyFile) isHole(offset, length uint64) bool {
+// HoleLength returns the distance from offset to the next data, or to the end of the disk. It is 0 after an error.
+func (f *copyFile) HoleLength(offset uint64) uint64 {
+	defer diskWatchdog.end(diskWatchdog.begin())
 	nextData, err := f.disk.NextData(int64(offset))
+	end := uint64(nextData)
 	if errors.Is(err, unix.ENXIO) {
-		// No data follow, but that is also so beyond the end of a file that has just shrunk.
-		size, err := f.Size()
-		return err == nil && size >= offset+length
+		end, err = f.Size() // no data follow, but that is also so beyond the end of a file that has just shrunk
 	}
-	return err == nil && uint64(nextData) >= offset+length
+
+	if err != nil || end < offset {
+		return 0
+	}
+	return end - offset
 }
 
 func (f *copyFile) readAt(data []byte, offset uint64) error {

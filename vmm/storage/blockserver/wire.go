@@ -23,14 +23,15 @@ import (
 //	preamble   Marker, and the public key of the mirror; the daemon then passes the socket to that receiver
 //	TLS 1.3    each side accepts only the key in its desired state
 //	hello      generation u64, index u64, size u64      ◄── length u16, label
-//	messages   kind u8, offset u64, length u64, size u32, data      ◄── kind u8, differing u64, unreadable u64, size u32, data
+//	messages   kind u8, offset u64, length u64, size u32, data
+//	           ◄── kind u8, offset u64, length u64, differing u64, unreadable u64, size u32, data
 
 // Marker is the first byte of a stream. No TLS record or HTTP request begins with it.
 const Marker = 0xb1
 
 const (
 	// streamProtocol is negotiated with ALPN, so that a later version can change the messages.
-	streamProtocol   = "blixard-copy/2"
+	streamProtocol   = "blixard-copy/3"
 	handshakeTimeout = 5 * time.Second
 	streamBuffer     = 64 << 10
 )
@@ -151,10 +152,12 @@ func (r *messageReader) next() (replica.Message, error) {
 	return message, err
 }
 
-const ackHeader = 1 + 8 + 8 + 4
+const ackHeader = 1 + 8 + 8 + 8 + 8 + 4
 
 func writeAck(w io.Writer, ack replica.Ack) error {
 	header := append(make([]byte, 0, ackHeader), byte(ack.Kind))
+	header = be.AppendUint64(header, ack.Offset)
+	header = be.AppendUint64(header, ack.Length)
 	header = be.AppendUint64(header, ack.Differing)
 	header = be.AppendUint64(header, ack.Unreadable)
 	header = be.AppendUint32(header, uint32(len(ack.Data)))
@@ -170,9 +173,15 @@ func readAck(r io.Reader) (replica.Ack, error) {
 	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return replica.Ack{}, err
 	}
-	ack := replica.Ack{Kind: replica.Kind(header[0]), Differing: be.Uint64(header[1:]), Unreadable: be.Uint64(header[9:])}
+	ack := replica.Ack{
+		Kind:       replica.Kind(header[0]),
+		Offset:     be.Uint64(header[1:]),
+		Length:     be.Uint64(header[9:]),
+		Differing:  be.Uint64(header[17:]),
+		Unreadable: be.Uint64(header[25:]),
+	}
 
-	size := be.Uint32(header[17:])
+	size := be.Uint32(header[33:])
 	if size > replica.MaxFetch {
 		return ack, replica.ErrProtocol
 	}

@@ -54,12 +54,20 @@ func (w *Writer) sendMissing(l *link) bool {
 
 	switch {
 	case !l.dirty.isEmpty() && !l.isSpared():
-		for _, r := range w.readRun(&l.dirty, w.dataRun(l), onUnreadable) {
+		runs := w.takeHole(&l.dirty, l.longestZeros())
+		if runs == nil {
+			runs = w.readRun(&l.dirty, w.dataRun(l), onUnreadable)
+		}
+		for _, r := range runs {
 			w.sendCatchUp(l, r.dataMessage(l.overwriteKind(r)))
 		}
 	case !l.unknown.isEmpty():
-		for _, r := range w.readRun(&l.unknown, w.config.Run, onUnreadable) {
-			l.checks++
+		runs := w.takeHole(&l.unknown, maxComparedHole)
+		if runs == nil {
+			runs = w.readRun(&l.unknown, w.config.Run, onUnreadable)
+		}
+		for _, r := range runs {
+			l.checking += divideUp(r.length, w.config.Chunk)
 			w.sendCatchUp(l, r.hashMessage(Check, w.config.Chunk))
 		}
 	default:
@@ -83,6 +91,14 @@ func (l *link) overwriteKind(r run) Kind {
 		return Replace
 	}
 	return Write
+}
+
+// longestZeros returns the most chunks of a hole for one Write or Replace.
+func (l *link) longestZeros() uint64 {
+	if mayBeReplace := l.isInDoubt || len(l.peer.Differences) > 0; mayBeReplace {
+		return maxRun
+	}
+	return maxWrittenHole
 }
 
 // isDisputed reports whether a verification has found a difference in a range.
@@ -126,9 +142,32 @@ func (r run) dataMessage(kind Kind) Message {
 	return Message{Kind: kind, Offset: r.offset, Length: r.length, Data: r.data}
 }
 
-// hashMessage returns a Check or Verify with the hash of each chunk of the run.
+// hashMessage returns a Check or Verify for the run.
 func (r run) hashMessage(kind Kind, chunk uint64) Message {
-	return Message{Kind: kind, Offset: r.offset, Length: r.length, Data: hashChunks(r.data, r.length, chunk)}
+	m := Message{Kind: kind, Offset: r.offset, Length: r.length}
+	if r.data != nil {
+		m.Data = hashChunks(r.data, r.length, chunk)
+	}
+	return m
+}
+
+// The most chunks of a hole in one message.
+const (
+	// maxComparedHole bounds the writer's work on its bitmaps. It is 1 GiB with DefaultConfig.
+	maxComparedHole = 1 << 14
+	// maxWrittenHole is 64 MiB, because a mirror that can't punch holes must write the zeros.
+	maxWrittenHole = 1 << 10
+)
+
+// takeHole is readRun for the next chunks of a set, if they are in a hole that is longer than a run. Otherwise it takes
+// nothing, and returns nil. Most volumes are mainly holes, and each round trip waits behind the guest's flushes.
+func (w *Writer) takeHole(chunks *chunkSet, limit uint64) []run {
+	holeChunks := w.file.HoleLength(chunks.nextOffset()) / w.config.Chunk
+	if holeChunks <= w.config.Run {
+		return nil
+	}
+	offset, length := chunks.takeRun(min(holeChunks, limit))
+	return []run{{offset: offset, length: length}}
 }
 
 // readRun takes at most limit consecutive chunks from a set, and returns their readable parts. It calls onUnreadable

@@ -86,12 +86,18 @@ func (s *chunkSet) overlaps(offset, length uint64) bool {
 	return false
 }
 
-// takeRun removes at most limit consecutive chunks, and returns their range. The set must not be empty.
-func (s *chunkSet) takeRun(limit uint64) (offset, length uint64) {
+// nextOffset returns where the next takeRun begins. The set must not be empty.
+func (s *chunkSet) nextOffset() uint64 {
 	for s.words[s.next] == 0 {
 		s.next = (s.next + 1) % len(s.words)
 	}
-	first := uint64(s.next*64 + bits.TrailingZeros64(s.words[s.next]))
+	return uint64(s.next*64+bits.TrailingZeros64(s.words[s.next])) * s.chunk
+}
+
+// takeRun removes at most limit consecutive chunks, and returns their range. The set must not be empty.
+func (s *chunkSet) takeRun(limit uint64) (offset, length uint64) {
+	offset = s.nextOffset()
+	first := offset / s.chunk
 
 	end := first
 	for end-first < limit {
@@ -102,7 +108,6 @@ func (s *chunkSet) takeRun(limit uint64) (offset, length uint64) {
 		end++
 	}
 
-	offset = first * s.chunk
 	length = min(end*s.chunk, s.size) - offset
 	s.remove(offset, length)
 	return offset, length

@@ -14,6 +14,8 @@ type File interface {
 	Size() (uint64, error)
 	// Read returns the bytes of a range, or nil for a range that is known to have only zeros.
 	Read(offset, length uint64) ([]byte, error)
+	// HoleLength returns how many bytes from offset on are known to be zeros without a read. 0 is always a valid result.
+	HoleLength(offset uint64) uint64
 	// Write stores data at offset, or length zeros if data is nil. The result need not be durable.
 	Write(offset, length uint64, data []byte) error
 	// SaveBeforeImage durably keeps a version of a range that is about to be overwritten, outside of the file. Data are as in Write.

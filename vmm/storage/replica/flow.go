@@ -1,6 +1,9 @@
 package replica
 
-import "cmp"
+import (
+	"cmp"
+	"crypto/sha256"
+)
 
 // A flush waits until a mirror has synced all that was sent before it. So the writer keeps that amount below what the
 // mirror has synced in the last three quarters of a second. The limit grows with each answer of a fast mirror, as in
@@ -54,7 +57,7 @@ type flow struct {
 	meter      meter
 }
 
-func (f *flow) noteSent(s sent, chunk uint64) {
+func (f *flow) noteSent(s sent, config Config) {
 	f.backlog += s.bytes
 	if s.isNewRegion {
 		f.newRegions++
@@ -62,7 +65,7 @@ func (f *flow) noteSent(s sent, chunk uint64) {
 
 	switch s.kind {
 	case Write, Replace, Repair:
-		cost := max(s.bytes, min(s.length, chunk)) // zeros have no data, but take time too
+		cost := max(s.bytes, min(s.length, config.Chunk)) // zeros have no data, but take time too
 		if s.origin == fromGuest {
 			f.unsynced.guest += cost
 			f.sinceFlush.guest += cost
@@ -71,8 +74,10 @@ func (f *flow) noteSent(s sent, chunk uint64) {
 			f.sinceFlush.background += cost
 		}
 	case Check:
-		f.unsynced.background += s.bytes
-		f.sinceFlush.background += s.bytes
+		// A broken stream repeats what was read since the last flush. A hole has no hashes, but may need a read too.
+		cost := messageCost + sha256.Size*min(divideUp(s.length, config.Chunk), config.Run)
+		f.unsynced.background += cost
+		f.sinceFlush.background += cost
 	case Flush, FlushWhole:
 		f.sinceFlush = load{}
 	}

@@ -48,9 +48,9 @@ type stream struct {
 	// undo them, and so may a disk that goes back in time without showing it.
 	unmarked []sent
 
-	catchingUp int // unanswered messages of the catch-up
-	checks     int // the Checks among them
-	flushes    int // unanswered flushes
+	catchingUp int    // unanswered messages of the catch-up
+	checking   uint64 // chunks in the Checks among them
+	flushes    int    // unanswered flushes
 
 	flushedAt       uint64 // the number of the last flush that was sent after all missing data
 	wasFlushedWhole bool   // such a flush has been answered
@@ -95,7 +95,7 @@ func (l *link) awaitsAnswer() bool { return len(l.unanswered) > 0 }
 
 // lacksNothing reports whether the copy is equal to the writer's once it has processed its stream.
 func (l *link) lacksNothing() bool {
-	return l.dirty.isEmpty() && l.unknown.isEmpty() && l.blocked.isEmpty() && l.checks == 0
+	return l.dirty.isEmpty() && l.unknown.isEmpty() && l.blocked.isEmpty() && l.checking == 0
 }
 
 // lacks is the opposite of lacksNothing, for one range.
@@ -191,7 +191,7 @@ func (w *Writer) hangUp(l *link) {
 	for _, message := range unanswered {
 		switch message.kind {
 		case Verify:
-			message.scrub.verifying--
+			message.scrub.verifying = 0
 		case Fetch:
 			w.askNextSource(message.fetch)
 		}
@@ -223,7 +223,7 @@ func (w *Writer) send(l *link, m Message, s sent) {
 	s.at = w.now
 
 	l.unanswered = append(l.unanswered, s)
-	l.flow.noteSent(s, w.config.Chunk)
+	l.flow.noteSent(s, w.config)
 	w.effects.Send(l.peer.Ref, m)
 }
 
@@ -259,11 +259,14 @@ func (w *Writer) applyAnswer(l *link, s sent, ack Ack) {
 	case Write, Replace, Repair:
 		l.unmarked = append(l.unmarked, s)
 	case Check:
-		l.checks--
-		l.dirty.addMask(s.offset, ack.Differing|ack.Unreadable)
+		l.checking -= divideUp(s.length, w.config.Chunk)
+		l.dirty.addMask(ack.Offset, ack.Differing|ack.Unreadable)
+		restOffset, restLength := s.restAfter(ack)
+		l.unknown.add(restOffset, restLength)
+		s.length -= restLength
 		l.unmarked = append(l.unmarked, s)
 	case Verify:
-		s.scrub.noteAnswer(s.offset, ack)
+		s.scrub.noteAnswer(s, ack)
 	case Fetch:
 		w.noteFetched(s.fetch, ack)
 	case Flush, FlushWhole:
@@ -282,19 +285,29 @@ func (w *Writer) isAnswerTo(s sent, ack Ack) bool {
 		return false
 	}
 
-	highestChunk := uint64(bits.Len64(ack.Differing | ack.Unreadable)) // counted from 1
-	if highestChunk > divideUp(s.length, w.config.Chunk) {
-		return false
-	}
-
 	hasData := len(ack.Data) > 0
 	switch s.kind {
 	case Fetch:
-		return !hasData || uint64(len(ack.Data)) == s.length
+		return ack.Differing == 0 && (!hasData || uint64(len(ack.Data)) == s.length)
 	case Check, Verify:
-		return !hasData
+		return !hasData && w.isComparisonOf(s, ack)
 	}
-	return !hasData && ack.Unreadable == 0
+	return !hasData && ack.Differing == 0 && ack.Unreadable == 0
+}
+
+// isComparisonOf reports whether an answer settles at least one chunk of a Check or a Verify, and none outside of it.
+func (w *Writer) isComparisonOf(s sent, ack Ack) bool {
+	end := s.offset + s.length
+	isInside := s.offset <= ack.Offset && ack.Offset <= end && ack.Length <= end-ack.Offset
+	makesProgress := ack.Offset+ack.Length >= min(s.offset+w.config.Chunk, end)
+	highestChunk := uint64(bits.Len64(ack.Differing | ack.Unreadable)) // counted from 1
+	return isInside && makesProgress && highestChunk <= divideUp(ack.Length, w.config.Chunk)
+}
+
+// restAfter returns the range of a Check or a Verify that its answer leaves open. It is usually empty.
+func (s sent) restAfter(ack Ack) (offset, length uint64) {
+	offset = ack.Offset + ack.Length
+	return offset, s.offset + s.length - offset
 }
 
 // noteFlushed records what the answer to a flush proves about the copy.

@@ -24,7 +24,8 @@ const (
 	// Repair is Replace without an entry in the activity log. An entry would let the next crash resolve the other
 	// differences of the region, without a user's choice.
 	Repair
-	// Check has a SHA-256 for each chunk of a range, as the writer has it now.
+	// Check has a SHA-256 for each chunk of a range, as the writer has it now. Without Data, the range has only zeros,
+	// and any length.
 	Check
 	// Verify is Check for a scrub, which reads from the disk instead of the cache.
 	Verify
@@ -47,7 +48,10 @@ type Message struct {
 // Ack answers a Message. A copy answers each one, in order.
 type Ack struct {
 	Kind Kind
-	// Differing and Unreadable have a bit for each such chunk of a Check or a Verify, the first chunk in the lowest bit.
+	// Offset and Length are the part of a Check or a Verify that the copy has read, in bytes. That is all of a message with
+	// hashes. In a range of zeros, the copy skips its own hole, and reads one run. The writer asks again for what follows.
+	Offset, Length uint64
+	// Differing and Unreadable have a bit for each such chunk of that part, the first chunk in the lowest bit.
 	// For a Fetch, Unreadable is 1 if a part of the range can't be read.
 	Differing, Unreadable uint64
 	// Data answers a Fetch, and is empty for a range of zeros.
@@ -57,7 +61,7 @@ type Ack struct {
 // MaxFetch is the length of the largest Fetch.
 const MaxFetch = 2 << 20
 
-// maxRun is the most chunks in one Check or Verify.
+// maxRun is the most chunks that a copy reads for one message.
 const maxRun = 64
 
 // ErrProtocol means that the other side has sent something invalid. The stream must end.

@@ -48,6 +48,11 @@ func (c *memoryCopy) Read(offset, length uint64) ([]byte, error) {
 	return bytes.Clone(data), nil
 }
 
+func (c *memoryCopy) HoleLength(offset uint64) uint64 {
+	rest := c.data[offset:]
+	return uint64(len(rest) - len(bytes.TrimLeft(rest, "\x00")))
+}
+
 func (c *memoryCopy) Write(offset, length uint64, data []byte) error {
 	if data == nil {
 		data = make([]byte, length)
@@ -109,6 +114,7 @@ type pair struct {
 	writer   *Writer
 	stream   *Stream
 	queue    []Message
+	sent     map[Kind]int // messages
 	syncs    []uint64
 	proposal *logv1.InSyncChange
 	isOpen   bool
@@ -127,6 +133,7 @@ func newPair(t *testing.T, config Config, content string) *pair {
 	p := &pair{
 		t:      t,
 		config: config,
+		sent:   map[Kind]int{},
 		own:    &memoryCopy{data: []byte(content), label: &logv1.CopyLabel{}},
 		mirror: &memoryCopy{label: &logv1.CopyLabel{Partial: true}},
 		peer:   &logv1.CopyPeer{Ref: &logv1.CopyRef{NodeId: 2}},
@@ -142,6 +149,7 @@ func newPair(t *testing.T, config Config, content string) *pair {
 
 func (p *pair) forgetCounts() {
 	p.changes = nil
+	clear(p.sent)
 	for _, c := range []*memoryCopy{p.own, p.mirror} {
 		c.read = 0
 		c.written = 0
@@ -154,6 +162,7 @@ func (p *pair) Send(_ *logv1.CopyRef, m Message) {
 		p.busyUntil = max(p.busyUntil, p.now)
 	}
 	p.queue = append(p.queue, m)
+	p.sent[m.Kind]++
 }
 
 func (p *pair) HangUp(*logv1.CopyRef)         { p.queue = nil }

@@ -15,7 +15,7 @@ type progress struct {
 }
 
 // work returns a measure of what a mirror lacks. A comparison lowers it, even if the chunk must then be sent.
-func (l *link) work() uint64 { return l.dirty.count + 2*(l.unknown.count+l.blocked.count) }
+func (l *link) work() uint64 { return l.dirty.count + 2*(l.unknown.count+l.checking+l.blocked.count) }
 
 func (l *link) resetProgress(now int64) {
 	l.leastWork = math.MaxUint64
@@ -63,7 +63,7 @@ func (w *Writer) Progress() (list []*logv1.CopyProgress) {
 // percent returns how much of the volume a mirror is known to have, rounded down.
 func (w *Writer) percent(l *link) uint32 {
 	size := w.config.Size
-	missing := min(l.dirty.bytes()+l.unknown.bytes()+l.blocked.bytes(), size)
+	missing := min(l.dirty.bytes()+l.unknown.bytes()+l.checking*w.config.Chunk+l.blocked.bytes(), size)
 	return uint32((size - missing) * 100 / max(size, 1))
 }
 

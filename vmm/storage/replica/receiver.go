@@ -206,10 +206,18 @@ func (s *Stream) write(m Message) error {
 
 // compare answers a Check or a Verify.
 func (r *Receiver) compare(m Message) (ack Ack, _ error) {
+	if len(m.Data) == 0 {
+		m = r.skipHole(m)
+	}
+	ack.Offset, ack.Length = m.Offset, m.Length
+
 	chunk := r.config.Chunk
 	chunks := divideUp(m.Length, chunk)
 	if chunks > maxRun || uint64(len(m.Data)) != chunks*sha256.Size {
 		return ack, ErrProtocol
+	}
+	if chunks == 0 {
+		return ack, nil
 	}
 
 	if m.Kind == Verify {
@@ -239,6 +247,21 @@ func (r *Receiver) compare(m Message) (ack Ack, _ error) {
 		}
 	}
 	return ack, nil
+}
+
+// skipHole narrows the comparison of a range of zeros to the first run in which the mirror may have data, and gives it
+// its hashes. If the mirror has a hole in all of the range, the result is the empty range at its end.
+func (r *Receiver) skipHole(m Message) Message {
+	chunk := r.config.Chunk
+	skipped := m.Length
+	if hole := r.file.HoleLength(m.Offset); hole < m.Length {
+		skipped = hole - hole%chunk
+	}
+
+	m.Offset += skipped
+	m.Length = min(m.Length-skipped, r.config.Run*chunk)
+	m.Data = hashChunks(nil, m.Length, chunk)
+	return m
 }
 
 func (r *Receiver) fetch(m Message) (Ack, error) {

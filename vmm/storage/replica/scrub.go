@@ -4,12 +4,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// maxHoleMessages is the most messages of a scrub that are under way together. All but the last are about holes.
-const maxHoleMessages = 16
-
 // scrub carries out a Verification. Its hashes travel in the stream of the writes, so both copies are compared at the
-// same point of their history while the guest continues. Only one message about data is under way at a time, because
-// the guest's flushes wait behind it. Holes cost a mirror nearly nothing, so several share a round trip.
+// same point of their history while the guest continues. One message is under way at a time, because the guest's
+// flushes wait behind it.
 type scrub struct {
 	request    *logv1.Verification
 	total      uint64   // chunks
@@ -18,8 +15,8 @@ type scrub struct {
 	toFetch    chunkSet // to overwrite in the local file
 	differing  chunkSet // the result
 
-	verifying int // unanswered messages of the kind Verify
-	fetching  int // unanswered fetches
+	verifying uint64 // chunks in the unanswered Verify
+	fetching  int    // unanswered fetches
 	// The mirror and the local file must be durable up to these numbers before the result is reported.
 	lastRepair, lastLocalRepair uint64
 }
@@ -55,7 +52,7 @@ func (s *scrub) hasWork() bool {
 }
 
 func (s *scrub) percent() uint32 {
-	verified := s.total - min(s.unverified.count, s.total)
+	verified := s.total - min(s.unverified.count+s.verifying, s.total)
 	return uint32(100 * verified / max(s.total, 1))
 }
 
@@ -129,37 +126,33 @@ func (w *Writer) continueScrub(l *link) {
 	}
 }
 
-// verifyNext verifies the next holes, and the run of data that follows them.
+// verifyNext sends the hashes of the next chunks, as the local disk has them.
 func (w *Writer) verifyNext(l *link, s *scrub) {
-	for s.verifying < maxHoleMessages && !s.unverified.isEmpty() {
-		if isHole := w.verifyRun(l, s); !isHole {
-			return
-		}
+	runs := w.takeHole(&s.unverified, maxComparedHole)
+	if runs == nil {
+		runs = w.readFromDisk(s)
 	}
-}
-
-// verifyRun sends the hashes of the next chunks, as the local disk has them.
-func (w *Writer) verifyRun(l *link, s *scrub) (isHole bool) {
-	offset, length := s.unverified.takeRun(w.config.Run)
-	onUnreadable := func(offset, length uint64) { w.healForScrub(s, offset, length) }
-
-	w.file.DropCache(offset, length)
-	runs := w.read(offset, length, onUnreadable)
-	w.file.DropCache(offset, length) // a scrub would otherwise displace what guests have cached
 	if len(runs) == 0 {
-		return false
+		return
 	}
 
-	// Only one message about data may be under way, so the runs after an unreadable chunk wait for another turn.
+	// Only one message may be under way, so the runs after an unreadable chunk wait for another turn.
 	for _, postponed := range runs[1:] {
 		s.unverified.add(postponed.offset, postponed.length)
 	}
 
 	first := runs[0]
-	s.verifying++
+	s.verifying = divideUp(first.length, w.config.Chunk)
 	w.allowance -= int64(len(first.data))
 	w.send(l, first.hashMessage(Verify, w.config.Chunk), sent{origin: fromScrub, scrub: s})
-	return first.data == nil && first.length == length
+}
+
+// readFromDisk is readRun for the next chunks of a scrub, past the cache.
+func (w *Writer) readFromDisk(s *scrub) []run {
+	offset, length := s.unverified.takeRun(w.config.Run)
+	w.file.DropCache(offset, length)
+	defer w.file.DropCache(offset, length) // a scrub would otherwise displace what guests have cached
+	return w.read(offset, length, func(offset, length uint64) { w.healForScrub(s, offset, length) })
 }
 
 // healForScrub verifies an unreadable chunk of the local file again after it is healed. Otherwise the chunk is a difference.
@@ -176,9 +169,12 @@ func (w *Writer) healForScrub(s *scrub, offset, length uint64) {
 	})
 }
 
-// noteAnswer handles the answer to the Verify of the chunks at an offset.
-func (s *scrub) noteAnswer(offset uint64, ack Ack) {
-	s.verifying--
+// noteAnswer handles the answer to a Verify.
+func (s *scrub) noteAnswer(verify sent, ack Ack) {
+	s.verifying = 0
+	s.unverified.add(verify.restAfter(ack))
+
+	offset := ack.Offset
 	s.toSend.addMask(offset, ack.Unreadable)
 
 	differing := ack.Differing &^ ack.Unreadable

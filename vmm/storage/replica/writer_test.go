@@ -294,33 +294,6 @@ func TestScrubReportsRotAndNoWrite(t *testing.T) {
 	}
 }
 
-// A large volume is mostly holes, and a round trip to a busy mirror waits behind the guest's flushes.
-func TestScrubComparesManyHolesInOneRoundTrip(t *testing.T) {
-	run := strings.Repeat("\x00", 4) // of smallConfig
-	p := newPair(t, smallConfig, "aaaabbbb"+strings.Repeat(run, maxHoleMessages+2)+"cccc"+run)
-	p.start()
-	p.mirror.data[20] = 'R'
-
-	p.isCut = true
-	p.verify(report)
-	var sentTogether []int
-	for len(p.queue) > 0 {
-		count := len(p.queue)
-		sentTogether = append(sentTogether, count)
-		for range count {
-			p.handleNext()
-		}
-	}
-	p.awaitVerified()
-
-	if want := []int{1, 1, maxHoleMessages, 3, 1}; !slices.Equal(sentTogether, want) {
-		t.Errorf("the round trips have %v messages, want %v", sentTogether, want)
-	}
-	if d := p.peer.Differences; len(d) != 1 || d[0].Offset != 20 {
-		t.Errorf("the differences are %v, want the chunk at 20", d)
-	}
-}
-
 func TestRepairFromTheWriter(t *testing.T) {
 	p := startPair(t)
 	p.mirror.data[0] = 'R'

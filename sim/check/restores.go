@@ -281,8 +281,6 @@ func acceptChoice(w *env, volume *logv1.ClusterVolume) {
 
 	now := &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
 	w.replicas.recovered[volume.Uid] = now
-	for _, file := range w.filesOf(volume.Uid) {
-		file.Ledger.Reset(now)
-	}
+	w.Replicator.AbandonWrites(volume.Uid, now)
 	delete(w.replicas.abandoned, w.writerFileOf(volume))
 }

@@ -95,6 +95,8 @@ type Replicator interface {
 	End(*Machine, *logv1.DesiredVolume) string
 	Mount(*Machine, *Dir, *logv1.VolumeConfig) string
 	Restore(m *Machine, v *Volume, data uint64) // replaces the content of a copy
+	// AbandonWrites is blocks.Ledger.Reset for a volume, also if no file with Blocks is left of it.
+	AbandonWrites(uid string, epoch *logv1.Incarnation)
 	Describe(*Machine, *logv1.VolumeReport)
 	// CloneFiles gives the volumes that a clone has got from its original their own content and labels.
 	CloneFiles(original, clone *Machine)

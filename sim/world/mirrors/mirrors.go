@@ -276,6 +276,13 @@ func (k *keeper) End(m *world.Machine, o *logv1.DesiredVolume) string {
 	return ""
 }
 
+// AbandonWrites accepts the loss of all writes to a volume up to an epoch.
+func (k *keeper) AbandonWrites(uid string, epoch *logv1.Incarnation) {
+	if ledger := k.ledgers[uid]; ledger != nil {
+		ledger.Reset(epoch)
+	}
+}
+
 // Mount prepares the copy on a simulated machine for a VM that starts. It returns why the VM can't use the copy, or "".
 func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) string {
 	f := k.find(m, c.Volume.Uid)

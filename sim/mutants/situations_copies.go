@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/mirrors"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 var copySituations = []Situation{
@@ -138,7 +139,7 @@ func writerShrinksBeforeDrop(s *sim.Story) {
 	s.Until("a flush waits", time.Minute, func() bool { return session.WaitingSince != 0 })
 	c.cutStreams()
 	s.MustDo(client.PauseVM, "a", nil)
-	s.Wait(300 * time.Millisecond)
+	s.Wait(time.Duration(replica.Timeout) / 2) // the guest's last sync would notice the size first
 	c.diskOn(c.writer).Shrink(0)
 
 	s.Until("the mirror is the writer", 2*time.Minute, func() bool { return c.volume().NodeId == c.mirror.ID })

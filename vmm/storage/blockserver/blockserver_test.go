@@ -84,7 +84,7 @@ func TestFlushWaitsForTheDropOfALostMirror(t *testing.T) {
 		r.writer.daemon.Load().Report(volume, report)
 		return report.Change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
 	})
-	r.writer.restartDaemon() // the proposal must outlast it
+	r.restartWritersDaemon() // the proposal must outlast it
 	g.expectSilence(200 * time.Millisecond)
 	r.with(func() { r.noQuorum = false })
 	g.expect(nbd.OK, nil)

@@ -74,7 +74,7 @@ func TestSessionTracksChangesOnlySinceItsOwnCaptures(t *testing.T) {
 	_, first := r.capture(g, "")
 	g.write(2*hostv1.PieceBytes-1, "in pieces 1 and 2")
 	_, second := r.capture(g, first.Token)
-	r.writer.restartDaemon()
+	r.restartWritersDaemon()
 	g.send(nbd.Trim, 5*hostv1.PieceBytes, hostv1.PieceBytes, nil)
 	g.expect(nbd.OK, nil)
 

@@ -137,7 +137,7 @@ func TestStreamSurvivesASuspensionWithoutDaemons(t *testing.T) {
 	g.expectSilence(500 * time.Millisecond)
 	g.suspendFor(time.Duration(replica.Timeout), func() {
 		resumeReceiver()
-		r.writer.restartDaemon()
+		r.restartWritersDaemon()
 	})
 	g.expect(nbd.OK, nil)
 
@@ -218,7 +218,7 @@ func TestFrozenFileServerHoldsItsCopyAndCanBeKilled(t *testing.T) {
 	// The daemon does not see the mount, and does not wait for the server.
 	_, err := os.Stat(path)
 	check(t, err)
-	r.writer.restartDaemon()
+	r.restartWritersDaemon()
 	if _, stall := r.writer.daemon.Load().Stall(volume); stall != "" {
 		t.Errorf("the daemon reports: %s", stall)
 	}

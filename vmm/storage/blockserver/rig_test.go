@@ -233,6 +233,14 @@ func (r *rig) step() {
 	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Saved: r.mirror.saved(), Desired: &logv1.DesiredVolume{SizeMib: r.mib, CopyId: 7, Replication: mirrors}}})
 }
 
+// restartWritersDaemon returns when the new daemon has adopted the guest's block server, which a real one does first.
+func (r *rig) restartWritersDaemon() {
+	r.with(func() {
+		r.writer.restartDaemon()
+		r.step()
+	})
+}
+
 func (r *rig) isInSync() (inSync bool) {
 	r.with(func() { inSync = r.desired.Peers[0].InSync })
 	return inSync

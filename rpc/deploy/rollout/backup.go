@@ -105,7 +105,7 @@ type RestorePoint struct {
 	VM, BackupID string
 	// NewerID is the backup that this deploy has made, if that is another one. The VM may have worked for weeks between the two.
 	NewerID string
-	// NeedsStart means that the failed version has ended. A restore starts only the VMs that it has stopped.
+	// NeedsStart means that the VM should run. A restore starts only the VMs that it has stopped, and the failed version may end before it.
 	NeedsStart bool
 }
 
@@ -121,7 +121,7 @@ func (r *Rollout) RestorePoints() (points []RestorePoint) {
 			continue
 		}
 
-		point := RestorePoint{VM: c.Name, BackupID: id, NeedsStart: shouldRun(vm.seen) && vm.seen.Status.GetFinished() && !c.group.Job}
+		point := RestorePoint{VM: c.Name, BackupID: id, NeedsStart: shouldRun(vm.seen) && !c.group.Job}
 		if saved := r.plan.Options.Saved[c.Name]; saved != id {
 			point.NewerID = saved
 		}

@@ -32,7 +32,7 @@ func TestFailedDeploysNameTheFirstBackup(t *testing.T) {
 			c := newFake(t, 1)
 			fail := func(version int, o Options, first, newer string) {
 				t.Helper()
-				want := RestorePoint{VM: "db", BackupID: first, NewerID: newer}
+				want := RestorePoint{VM: "db", BackupID: first, NewerID: newer, NeedsStart: true} // it still runs, but may end
 				r, _ := c.rollOut(shopVersion(version, test.action), o, breakage{unhealthy: []string{test.failing}})
 				if got := r.RestorePoints(); !slices.Equal(got, []RestorePoint{want}) {
 					t.Errorf("version %d names %v, want %v", version, got, want)

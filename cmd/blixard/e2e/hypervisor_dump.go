@@ -15,8 +15,8 @@ import (
 )
 
 // dumpHypervisors describes each hypervisor that a failed test has left: its threads over half a
-// second, and the guest's registers and interrupts. The dump shows whether a hung guest loops or
-// waits for an interrupt. The daemon must have exited, because QEMU's socket serves only one client.
+// second, and the guest's registers, interrupts and disk requests. The dump shows whether a hung guest loops or
+// waits for an interrupt or a disk. The daemon must have exited, because QEMU's socket serves only one client.
 func (n *Node) dumpHypervisors() (text string) {
 	for _, dir := range n.VMDirs() {
 		s, state, err := shimclient.Adopt(dir)
@@ -30,7 +30,7 @@ func (n *Node) dumpHypervisors() (text string) {
 		before := describeThreads(pid)
 		time.Sleep(500 * time.Millisecond)
 		text += fmt.Sprintf("--- %s: VM %s, process %d\n%s%s", n.Name, state.Shim.Instance.UID, pid, before, describeThreads(pid)) +
-			queryMonitor(filepath.Join(dir, "qmp"), "info status", "info registers", "info lapic", "info pic", "info irq")
+			queryMonitor(filepath.Join(dir, "qmp"), "info status", "info registers", "info lapic", "info pic", "info irq", "info blockstats")
 	}
 	return text
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -155,16 +156,22 @@ func (o *overlay) stillTalks(when string, talkers ...*talker) {
 	}
 }
 
-// tapCounter counts the IPv4 packets that a host passes to a guest, by their source.
+// tapCounter records the IPv4 packets that a host passes to a guest, by their source.
 type tapCounter struct {
 	mu      sync.Mutex
-	sources map[string]int
+	sources map[string][][]byte // the first 40 bytes of each IPv4 packet
 }
 
-func (c *tapCounter) from(address string) int {
+func (c *tapCounter) from(address string) [][]byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.sources[address]
+	return slices.Clone(c.sources[address])
+}
+
+// isTCPReset reports whether an IPv4 packet without options is a TCP segment with the flag RST (RFC 9293, section 3.1).
+func isTCPReset(packet []byte) bool {
+	const protocolOffset, flagsOffset, rst = 9, 33, 0x04
+	return len(packet) > flagsOffset && packet[protocolOffset] == unix.IPPROTO_TCP && packet[flagsOffset]&rst != 0
 }
 
 // watchTap counts the packets for a running VM until the test ends.
@@ -188,14 +195,15 @@ func (o *overlay) watchTap(name string) *tapCounter {
 	if err != nil {
 		o.t.Fatal(err)
 	}
-	c := &tapCounter{sources: map[string]int{}}
+	c := &tapCounter{sources: map[string][][]byte{}}
 	go func(ctx context.Context) {
 		defer unix.Close(fd)
-		for packet := make([]byte, 20); ctx.Err() == nil; {
-			_, from, err := unix.Recvfrom(fd, packet, 0)
+		for packet := make([]byte, 40); ctx.Err() == nil; {
+			length, from, err := unix.Recvfrom(fd, packet, 0)
 			if err == nil && from.(*unix.SockaddrLinklayer).Pkttype == unix.PACKET_OUTGOING && packet[0]>>4 == 4 {
+				source := netip.AddrFrom4([4]byte(packet[12:])).String()
 				c.mu.Lock()
-				c.sources[netip.AddrFrom4([4]byte(packet[12:])).String()]++
+				c.sources[source] = append(c.sources[source], slices.Clone(packet[:length]))
 				c.mu.Unlock()
 			}
 		}

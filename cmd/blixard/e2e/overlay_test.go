@@ -156,12 +156,12 @@ func TestOverlayIsClosedByDefault(t *testing.T) {
 	o.guestFails("other", "udp4", db[0]+":7", web[0])
 	o.guestFails("web", "udp4", db[0]+":7", forged)
 	for _, source := range []string{other[0], web[0], forged} {
-		if n := atDB.from(source); n != 0 {
+		if n := len(atDB.from(source)); n != 0 {
 			t.Errorf("%d packets from %s have reached db", n, source)
 		}
 	}
 	o.guestReaches("web", "udp4", "db:7")
-	if atDB.from(web[0]) == 0 {
+	if len(atDB.from(web[0])) == 0 {
 		t.Error("the test does not see the packets of the tap")
 	}
 
@@ -224,8 +224,11 @@ func TestOverlayCutsOffFencedInstance(t *testing.T) {
 		}
 		return nil
 	})
-	if packets := atDB.from(addresses[0]); reached == 0 || count("reached") != reached || packets != 0 {
-		t.Errorf("the old instance has reached db %d times before, and %d times after the fence, with %d packets", reached, count("reached")-reached, packets)
+
+	// The hosts answer db with resets in the name of the stopped VM. The old instance sends SYNs.
+	packets := slices.DeleteFunc(atDB.from(addresses[0]), isTCPReset)
+	if reached == 0 || count("reached") != reached || len(packets) != 0 {
+		t.Errorf("the old instance has reached db %d times before, and %d times after the fence, with the packets %x", reached, count("reached")-reached, packets)
 	}
 }
 

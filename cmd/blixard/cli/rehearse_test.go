@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
@@ -44,7 +46,13 @@ func TestRehearseShowsEachOutcome(t *testing.T) {
 	c.want("cluster rehearse --lose n2,n3", `^2 VMs would be killed on the remaining hosts within 15 s: big, web`, `^Too few servers would remain`)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
 	c.match(c.run(failure.ExitPartial, &trigger{}, "cluster rehearse --lose zone=any"), `^If zone=b is lost:$`)
-	c.want("cluster status", `^Rehearsal: the loss of n1 or n2 or n3 would leave up to 2 VMs down|is being rehearsed`)
+
+	// On a busy machine, the status first has an earlier result.
+	const current = "the loss of n1 or n2 or n3 would leave up to 2 VMs down"
+	for end := time.Now().Add(time.Minute); !strings.Contains(c.want("cluster status"), current) && time.Now().Before(end); {
+		time.Sleep(100 * time.Millisecond)
+	}
+	c.want("cluster status", `^Rehearsal.*: `+current)
 
 	c.match(c.want("node drain n3 --dry-run"), `^the copy of db/root on n3 is replaced by one on n1$`)
 	c.want("node drain n2 --dry-run", `^the copy of db/root on n2 is replaced by one on n1$`)

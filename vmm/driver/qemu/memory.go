@@ -37,6 +37,9 @@ const (
 	maxTemplateMiB = 6 << 10
 	// oddKiB keeps a size from being a multiple of 64 pages.
 	oddKiB = 8
+	// gapKiB does that for the blocks, and is also the alignment of their borders. QEMU stops a device for good if one of its
+	// rings crosses a border. Linux aligns the rings of a queue to their total size, rounded up to a power of two: at most 32 KiB.
+	gapKiB = 128
 )
 
 // memoryKiB returns the size of the guest's memory, with two extra pages under emulation.
@@ -91,10 +94,10 @@ func (m Machine) memoryBlocks(b driver.Boot) []memoryBlock {
 	}
 
 	bottomMiB, topMiB := templateEnds(b.MemoryMiB)
-	middleKiB := (b.MemoryMiB-bottomMiB-topMiB)<<10 - oddKiB
+	middleKiB := (b.MemoryMiB-bottomMiB-topMiB)<<10 - gapKiB
 	return []memoryBlock{
-		{bottomBlock, bottomMiB<<10 - oddKiB},
-		{gapBlock, oddKiB},
+		{bottomBlock, bottomMiB<<10 - gapKiB},
+		{gapBlock, gapKiB},
 		{middleBlock, middleKiB},
 		{topBlock, m.memoryKiB(b) - bottomMiB<<10 - middleKiB},
 	}

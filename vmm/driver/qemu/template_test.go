@@ -149,6 +149,19 @@ func TestMemoryBlocksHaveTheWholeMemoryAndOddSizes(t *testing.T) {
 	}
 }
 
+// Linux allocates the rings of a queue of 1,024 entries as 32 KiB, aligned to that size. QEMU maps a ring within one block.
+func TestNoVirtqueueCrossesTwoMemoryBlocks(t *testing.T) {
+	for mib := uint64(16); mib <= maxTemplateMiB; mib++ {
+		var offsetKiB uint64
+		for _, block := range (Machine{}).memoryBlocks(driver.Boot{MemoryMiB: mib, Program: true}) {
+			if offsetKiB%32 != 0 {
+				t.Fatalf("with %d MiB, %s begins at %d KiB", mib, block.name, offsetKiB)
+			}
+			offsetKiB += block.kib
+		}
+	}
+}
+
 // inflateBalloon plays a driver that gives away a page that is in use. QEMU's test protocol reads and writes
 // the guest's memory. For the registers, see Virtio 1.2, section 4.2.4.
 func inflateBalloon(t *testing.T, program string, memory []shim.File, args []string, victim int) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -146,7 +147,16 @@ func (w *env) crashGuest(guest *world.Guest, vm *logv1.VM) {
 // hasBegunAgain reports whether the attempt after a crashed instance has begun.
 func (w *env) hasBegunAgain(name string, crashed shim.Instance) bool {
 	status := w.statusOf(name)
-	return status.Phase == logv1.Phase_PHASE_BUILDING || status.Attempt > crashed.Attempt
+	return status.Phase == logv1.Phase_PHASE_BUILDING || status.Attempt > crashed.Attempt || w.isMovedByDrain(name)
+}
+
+// isMovedByDrain reports whether a VM is down because a drain of its host copies its disks to another one.
+func (w *env) isMovedByDrain(name string) bool {
+	vm := w.Newest.VMs[name]
+	if vocab.ReasonOf(vm.GetStatus()) != vocab.Moving || !record.IsMigrating(vm) || !vm.Migration.Offline {
+		return false
+	}
+	return w.Newest.Nodes[vm.Placement.GetNodeId()].GetDrain() != nil
 }
 
 // restartInBackoff crashes a VM until its next attempt is seconds away, and then restarts it. The

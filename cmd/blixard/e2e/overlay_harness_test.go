@@ -170,7 +170,11 @@ func (c *tapCounter) from(address string) [][]byte {
 
 // isTCPReset reports whether an IPv4 packet without options is a TCP segment with the flag RST (RFC 9293, section 3.1).
 func isTCPReset(packet []byte) bool {
-	const protocolOffset, flagsOffset, rst = 9, 33, 0x04
+	const (
+		protocolOffset = 9
+		flagsOffset    = 33
+		rst            = 0x04
+	)
 	return len(packet) > flagsOffset && packet[protocolOffset] == unix.IPPROTO_TCP && packet[flagsOffset]&rst != 0
 }
 

@@ -209,7 +209,8 @@ func (r *Receiver) compare(m Message) (ack Ack, _ error) {
 	if len(m.Data) == 0 {
 		m = r.skipHole(m)
 	}
-	ack.Offset, ack.Length = m.Offset, m.Length
+	ack.Offset = m.Offset
+	ack.Length = m.Length
 
 	chunk := r.config.Chunk
 	chunks := divideUp(m.Length, chunk)

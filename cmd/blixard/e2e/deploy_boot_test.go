@@ -52,7 +52,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	good := flake("booted")
 	bad := flake("emergency")
 	c.Must("deploy", "-y", good)
-	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --now'"}, "deploy", "-y", bad)
+	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --now && blixard start db'"}, "deploy", "-y", bad)
 	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
 	c.mustPrint([]string{"ago BootFailed - db", "ago Up - web"}, "ps")
 	c.mustPrint([]string{"but the guest is in emergency mode"}, "vm", "explain", "db")

@@ -121,7 +121,7 @@ func (r *Rollout) RestorePoints() (points []RestorePoint) {
 			continue
 		}
 
-		point := RestorePoint{VM: c.Name, BackupID: id, NeedsStart: shouldRun(vm.seen) && !c.group.Job}
+		point := RestorePoint{VM: c.Name, BackupID: id, NeedsStart: r.shouldKeepRunning(c)}
 		if saved := r.plan.Options.Saved[c.Name]; saved != id {
 			point.NewerID = saved
 		}

@@ -121,11 +121,15 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 	}
 
 	willRun := other.has(func(c *Change) bool { return c.Starts() || shouldRun(c.Before) })
-	if len(other.VMs) > 0 && !willRun {
-		return refuseFor(DependencyIsDown, "run 'blixard start "+other.VMs[0].Name+"'",
-			"%s depends on %s, which is stopped or paused", g.title(), d.Service)
+	if len(other.VMs) == 0 || willRun {
+		return nil
 	}
-	return nil
+
+	first := other.VMs[0]
+	if first.Before.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED {
+		return refuseFor(DependencyIsDown, "run 'blixard vm resume "+first.Name+"'", "%s depends on %s, which is paused", g.title(), d.Service)
+	}
+	return refuseFor(DependencyIsDown, "run 'blixard start "+first.Name+"'", "%s depends on %s, which is stopped", g.title(), d.Service)
 }
 
 // conditions has the Condition for each number of a DependencyCondition.

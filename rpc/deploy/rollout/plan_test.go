@@ -211,6 +211,25 @@ func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 	c.refuses(shop(web, db), "cycle")
 }
 
+func TestDependencyThatIsDownHasTheAdviceForItsState(t *testing.T) {
+	for state, want := range map[blixardv1.DesiredState]string{
+		blixardv1.DesiredState_DESIRED_STATE_STOPPED: "run 'blixard start db'",
+		blixardv1.DesiredState_DESIRED_STATE_PAUSED:  "run 'blixard vm resume db'",
+	} {
+		c := newFake(t, 1)
+		c.rollOut(shop(service("db", "d:1")), Options{}, breakage{})
+		named(c.VMs, "db").DesiredState = state
+
+		web := service("web", "w:1")
+		web.DependsOn = []Dependency{{Service: "db", Condition: Started}}
+		_, err := NewPlan(shop(service("db", "d:1"), web), &c.Cluster, Options{})
+		var refusal *Error
+		if !errors.As(err, &refusal) || !strings.HasPrefix(refusal.Next, want) {
+			t.Errorf("%s: the plan has the error %#v, want the advice %q", state, err, want)
+		}
+	}
+}
+
 func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 	c := newFake(t, 1)
 	db := service("db", "d:1", "data")

@@ -298,7 +298,7 @@ func (r *Rollout) tryUnstage(c *Change, from *blixardv1.VMGeneration) []task {
 func (r *Rollout) revertVM(c *Change, from *blixardv1.VMGeneration) []task {
 	vm := r.vms[c]
 	vm.reverted = true
-	restarts := shouldRun(vm.seen) && !c.group.Job
+	restarts := r.shouldKeepRunning(c)
 	request := &blixardv1.RollbackVMRequest{
 		Name:        c.Name,
 		Uid:         vm.changed.Uid,
@@ -317,6 +317,9 @@ func (r *Rollout) revertVM(c *Change, from *blixardv1.VMGeneration) []task {
 	}
 	return s.tasks
 }
+
+// shouldKeepRunning reports whether a VM must run again after its recovery, even if the failed version has ended.
+func (r *Rollout) shouldKeepRunning(c *Change) bool { return shouldRun(r.vms[c].seen) && !c.group.Job }
 
 // mayHaveWritten reports whether a generation since the last accepted one can write data.
 func (r *Rollout) mayHaveWritten(c *Change) bool {
@@ -379,8 +382,12 @@ func (r *Rollout) RollbackCommand() string {
 	for _, c := range r.left {
 		if c.isAddedReplica() {
 			commands = append(commands, "blixard vm delete "+c.Name)
-		} else {
-			commands = append(commands, fmt.Sprintf("blixard vm rollback %s --to %d --now", c.Name, c.record.From))
+			continue
+		}
+
+		commands = append(commands, fmt.Sprintf("blixard vm rollback %s --to %d --now", c.Name, c.record.From))
+		if r.shouldKeepRunning(c) { // a rollback starts no VM that has ended
+			commands = append(commands, "blixard start "+c.Name)
 		}
 	}
 	return strings.Join(commands, " && ")

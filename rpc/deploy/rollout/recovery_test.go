@@ -217,3 +217,15 @@ func TestInterruptedRecoveryNamesTheWayBack(t *testing.T) {
 		t.Errorf("the command is %q, want %q", got, want)
 	}
 }
+
+func TestWayBackWithoutAProjectStartsVMThatMayHaveEnded(t *testing.T) {
+	c := newFake(t, 1)
+	c.rollOut(statelessWeb("1"), Options{}, breakage{})
+
+	r, _ := c.rollOut(statelessWeb("2"), Options{}, breakage{unhealthy: []string{"web"}, interrupts: true})
+	r.AbandonRecovery()
+	const want = "blixard vm rollback web --to 1 --now && blixard start web"
+	if got := r.RollbackCommand(); got != want {
+		t.Errorf("the command is %q, want %q", got, want)
+	}
+}

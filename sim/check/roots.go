@@ -28,11 +28,11 @@ type rootsChecker struct {
 	stale map[staleRoot]bool
 	// namedEarlier has the paths of the specs that VMs have had before the newest entry. Its keys have no host.
 	namedEarlier map[staleRoot]bool
-	// dropped has the paths that machines kept without a root in the last followed state. Its keys have no uid.
+	// dropped has the paths that machines kept or listed without a root in the last followed state. Its keys have no uid.
 	dropped map[staleRoot]bool
 	// releasedIn has the generation of the cluster in which a host has last released a path. Its keys have no uid.
 	releasedIn map[staleRoot]uint64
-	// droppedAtRestore is dropped in the first state after the latest restore. It is nil until that state is followed.
+	// droppedAtRestore has the kept paths of dropped in the first state after the latest restore. It is nil until that state is followed.
 	droppedAtRestore map[staleRoot]bool
 	// savedRoots has the roots in the backup of the latest restore, by path.
 	savedRoots map[string][]*logv1.StoreRoot
@@ -173,6 +173,15 @@ func (ck *rootsChecker) findDroppedRoots(w *env, state *cluster.State) {
 
 	if ck.droppedAtRestore == nil {
 		ck.droppedAtRestore = maps.Clone(ck.dropped)
+	}
+
+	// A host with an old list also roots what it builds or copies later.
+	for _, m := range w.Machines {
+		for _, listed := range m.ListedRoots() {
+			if state.Root(m.ID, listed.StorePath) == nil {
+				ck.dropped[staleRoot{host: m.ID, path: listed.StorePath}] = true
+			}
+		}
 	}
 }
 

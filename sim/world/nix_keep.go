@@ -100,6 +100,14 @@ func (s *NixStore) IsKept(path string) bool {
 	return s.Paths[path] && len(s.Roots[KeptPrefix+path]) > 0
 }
 
+// ListedRoots returns the newest list of desired roots that the machine's daemon has got, or nil without a daemon.
+func (m *Machine) ListedRoots() []*logv1.DesiredRoot {
+	if m.Daemon == nil {
+		return nil
+	}
+	return m.Daemon.roots.list.Roots
+}
+
 // rootKeeper follows the newest list of desired roots, as the one of package executor does.
 type rootKeeper struct {
 	list     vmm.Action

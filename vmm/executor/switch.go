@@ -31,6 +31,7 @@ func (v *vm) beginSwitch(action vmm.Action) error {
 		v.saveRecord()
 		return err
 	}
+	v.updateNixRoots() // the store may have lost the root of the Build
 	v.bootWatcher.stop()
 	v.bootWatcher = v.watchBoot(v.exited)
 	v.continueSwitch()
@@ -40,7 +41,7 @@ func (v *vm) beginSwitch(action vmm.Action) error {
 // recordSwitch durably gives the instance the generation of an action, and forgets the boot report of the earlier one.
 func (v *vm) recordSwitch(action vmm.Action) error {
 	generation := action.Assignment.SpecGeneration
-	runner := v.builtRunner(generation) // the Build has rooted it
+	runner := v.builtRunner(generation)
 	program := action.Assignment.Spec.GetFlake().GetConfig().GetActivation().GetProgram()
 	if !isRunner(runner) || program == "" || v.bootWatcher == nil {
 		return errors.New("the host has no system that the guest can activate")

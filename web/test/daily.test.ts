@@ -60,12 +60,12 @@ test("an action that the cluster would refuse is not offered, or is refused as i
   await expect(web.dialog.getByRole("alert")).toContainText("can't be moved");
   await expect(web.button("Move")).toBeDisabled();
   await web.audit();
-  await web.button("Cancel").click();
+  await web.cancel();
 
   await web.button("Resize job").click();
   await web.fill({ "Memory in MiB": "1000000" });
   await expect(web.dialog.getByRole("alert")).toContainText("can't run the new spec");
-  await web.button("Cancel").click();
+  await web.cancel();
 
   await test.step("the command of a heading is behind a button", async () => {
     await expect(page.locator(".command")).toBeHidden();
@@ -89,7 +89,7 @@ test("a stop and a rollback ask for the name if they cost data", async ({ page, 
   await web.go("vms/job");
   await web.button("Delete job").click();
   await expect(page.getByRole("dialog")).toContainText("unnamed volumes");
-  await web.button("Cancel").click();
+  await web.cancel();
   await web.act("Stop job", { "Type job to confirm": "job" });
   await expect(page.getByText("The VM was deleted.")).toBeVisible();
 });
@@ -143,7 +143,7 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await web.button("Create a network").click();
   await web.fill({ Name: "front", "IPv4 range": "10.77.0.0/25" });
   await expect(web.dialog.getByRole("alert")).toContainText("overlaps");
-  await web.button("Cancel").click();
+  await web.cancel();
   await web.act("Delete back", { "Type back to confirm": "back" });
   await expect(web.row("Networks", "back")).toBeHidden();
 
@@ -159,7 +159,7 @@ test("the lists change nodes, volumes, images and networks", async ({ page, web,
   await web.field("Image").fill("127.0.0.1:1/missing");
   await web.button("Pull").click();
   await expect(page.getByRole("alert")).toContainText("127.0.0.1");
-  await web.button("Cancel").click();
+  await web.cancel();
 
   await web.go("events");
   await cluster.createIdle("late");

@@ -198,7 +198,7 @@ test("only a drain warns of a writable layer, and a forecast also of other disks
   await web.button(`Drain ${host}`).click();
   await expect(web.button("Drain")).toBeDisabled();
   await web.audit();
-  await web.button("Cancel").click();
+  await web.cancel();
   await web.go("vms/box");
   await web.act("Move box", { "Stop the VM, and start it on the target": true });
   await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);

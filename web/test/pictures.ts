@@ -91,7 +91,7 @@ test("pictures", async ({ page, web, cluster }) => {
   }
   await web.button("Drain n1").click();
   await shoot("drain");
-  await web.button("Cancel").click();
+  await web.cancel();
   await web.go("create/file");
   await web.fill({ "Compose file or spec file": compose, Project: "shop" });
   await web.button("Show plan").click();

@@ -78,6 +78,12 @@ export class WebConsole {
     expect(await dialog.allInnerTexts()).toEqual([]);
   }
 
+  /** Cancels the form of an action. A closed dialog stays in the page until its close event. */
+  async cancel() {
+    await this.button("Cancel").click();
+    await expect(this.page.locator("dialog")).toHaveCount(0);
+  }
+
   /** Lets the real program parse each command line on the page. The timeout is rejected afterwards, so nothing runs. */
   async expectValidCommands() {
     for (const line of await this.page.locator(".command code").allTextContents()) {

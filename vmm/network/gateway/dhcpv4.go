@@ -31,11 +31,11 @@ func (g Guest) answerDHCPv4(message []byte) [][]byte {
 		return nil
 	}
 
-	to := address(g.IPv4.Addr())
+	to := g.IPv4.Addr()
 	if kind == dhcpv4.MessageTypeNak || request.IsBroadcast() {
 		to = header.IPv4Broadcast
 	}
-	packet := udpPacket(address(g.Gateway), to, dhcpv4.ServerPort, dhcpv4.ClientPort, reply.ToBytes())
+	packet := udpPacket(g.Gateway, to, dhcpv4.ServerPort, dhcpv4.ClientPort, reply.ToBytes())
 	return [][]byte{g.Frame(packet)}
 }
 

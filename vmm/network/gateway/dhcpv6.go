@@ -2,11 +2,11 @@ package gateway
 
 import (
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/insomniacslk/dhcp/dhcpv6"
 	"github.com/insomniacslk/dhcp/iana"
-	"gvisor.dev/gvisor/pkg/tcpip"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
@@ -18,7 +18,7 @@ const dhcpv6ServerPort = dhcpv6.DefaultServerPort
 const renewAfter = time.Hour
 
 // answerDHCPv6 answers as RFC 8415, section 18.3 describes.
-func (g Guest) answerDHCPv6(from tcpip.Address, message []byte) [][]byte {
+func (g Guest) answerDHCPv6(from netip.Addr, message []byte) [][]byte {
 	request, err := dhcpv6.MessageFromBytes(message)
 	if err != nil || request.Options.ClientID() == nil {
 		return nil
@@ -53,7 +53,7 @@ func (g Guest) answerDHCPv6(from tcpip.Address, message []byte) [][]byte {
 		return nil
 	}
 
-	packet := udpPacket(address(boot.Router), from, dhcpv6.DefaultServerPort, dhcpv6.DefaultClientPort, reply.ToBytes())
+	packet := udpPacket(boot.Router, from, dhcpv6.DefaultServerPort, dhcpv6.DefaultClientPort, reply.ToBytes())
 	return [][]byte{g.Frame(packet), g.routerAdvertisement()}
 }
 

@@ -11,8 +11,6 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 )
 
-func address(a netip.Addr) tcpip.Address { return tcpip.AddrFromSlice(a.AsSlice()) }
-
 // Frame returns the Ethernet frame in which the gateway sends an IPv4 or IPv6 packet to the guest.
 func (g Guest) Frame(packet []byte) []byte {
 	if header.IPVersion(packet) == header.IPv4Version {
@@ -27,8 +25,8 @@ func ethernetFrame(to net.HardwareAddr, protocol tcpip.NetworkProtocolNumber, pa
 
 // ipPacket returns a packet of the family of its addresses. The hop limit is the one that neighbour
 // discovery requires (RFC 4861, section 6.1.2).
-func ipPacket(from, to tcpip.Address, protocol tcpip.TransportProtocolNumber, payload []byte) []byte {
-	if from.Len() == header.IPv4AddressSize {
+func ipPacket(from, to netip.Addr, protocol tcpip.TransportProtocolNumber, payload []byte) []byte {
+	if from.Is4() {
 		ip := make(header.IPv4, header.IPv4MinimumSize)
 		ip.Encode(&header.IPv4Fields{
 			TotalLength: uint16(len(ip) + len(payload)),
@@ -61,13 +59,13 @@ func ICMPPacket(from, to netip.Addr, kind byte, body []byte) []byte {
 	var sum uint16 // only the checksum of ICMPv6 covers the addresses
 	if from.Is6() {
 		protocol = header.ICMPv6ProtocolNumber
-		sum = header.PseudoHeaderChecksum(protocol, address(from), address(to), uint16(len(message)))
+		sum = header.PseudoHeaderChecksum(protocol, from, to, uint16(len(message)))
 	}
 	checksum.Put(message[checksumOffset:], ^checksum.Checksum(message, sum))
-	return ipPacket(address(from), address(to), protocol, message)
+	return ipPacket(from, to, protocol, message)
 }
 
-func udpPacket(from, to tcpip.Address, fromPort, toPort uint16, payload []byte) []byte {
+func udpPacket(from, to netip.Addr, fromPort, toPort uint16, payload []byte) []byte {
 	udp := header.UDP(append(make([]byte, header.UDPMinimumSize), payload...))
 	udp.Encode(&header.UDPFields{SrcPort: fromPort, DstPort: toPort, Length: uint16(len(udp))})
 

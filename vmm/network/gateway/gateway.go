@@ -112,7 +112,7 @@ func (g Guest) answerIPv6(ip header.IPv6) [][]byte {
 
 // isForGateway reports whether a packet is a broadcast, or has the gateway as its destination.
 func (g Guest) isForGateway(ip header.IPv4) bool {
-	return ip.DestinationAddress() == header.IPv4Broadcast || ip.DestinationAddress() == address(g.Gateway)
+	return ip.DestinationAddress() == header.IPv4Broadcast || ip.DestinationAddress() == g.Gateway
 }
 
 // answerARP answers for every address except the guest's own, which guests probe for conflicts.

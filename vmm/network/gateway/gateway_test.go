@@ -33,8 +33,8 @@ func dhcpv6Frame(kind dhcpv6.MessageType, has string) []byte {
 	m := &dhcpv6.Message{MessageType: kind}
 	dhcpv6.WithClientID(&dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: db.MAC})(m)
 	dhcpv6.WithIANA(dhcpv6.OptIAAddress{IPv6Addr: net.ParseIP(has)})(m)
-	from := address(netip.MustParseAddr("fe80::5"))
-	to := address(netip.MustParseAddr("ff02::1:2"))
+	from := netip.MustParseAddr("fe80::5")
+	to := netip.MustParseAddr("ff02::1:2")
 	return sentBy(db.MAC, db.Frame(udpPacket(from, to, dhcpv6.DefaultClientPort, dhcpv6.DefaultServerPort, m.ToBytes())))
 }
 

@@ -37,18 +37,16 @@ func (g Guest) answerNDP(ip header.IPv6) [][]byte {
 	if icmp.Type() != header.ICMPv6NeighborSolicit || len(icmp) < header.ICMPv6NeighborSolicitMinimumSize {
 		return nil
 	}
-	router := address(boot.Router)
-	if header.NDPNeighborSolicit(icmp.MessageBody()).TargetAddress() != router {
+	if header.NDPNeighborSolicit(icmp.MessageBody()).TargetAddress() != boot.Router {
 		return nil
 	}
-	if ip.SourceAddress().Unspecified() { // duplicate address detection
+	if ip.SourceAddress().IsUnspecified() { // duplicate address detection
 		return nil
 	}
 
 	const routerSolicitedOverride = 0xe0 // the flags of RFC 4861, section 4.4
-	body := slices.Concat([]byte{routerSolicitedOverride, 0, 0, 0}, router.AsSlice(), ndpOption(optionTargetMAC, MAC))
-	to := netip.AddrFrom16(ip.SourceAddress().As16())
-	return [][]byte{g.Frame(ndpPacket(to, header.ICMPv6NeighborAdvert, body))}
+	body := slices.Concat([]byte{routerSolicitedOverride, 0, 0, 0}, boot.Router.AsSlice(), ndpOption(optionTargetMAC, MAC))
+	return [][]byte{g.Frame(ndpPacket(ip.SourceAddress(), header.ICMPv6NeighborAdvert, body))}
 }
 
 // routerAdvertisement returns the frame of RFC 4861, section 4.2. The router's lifetime is the longest

@@ -76,7 +76,7 @@ func (c *neighborConn) Probe() error {
 	if c.address.Is4() {
 		return c.sendARP(netip.IPv4Unspecified())
 	}
-	group := header.SolicitedNodeAddr(tcpip.AddrFrom16(c.address.As16()))
+	group := header.SolicitedNodeAddr(c.address)
 	reserved := make([]byte, 4)
 	body := slices.Concat(reserved, c.address.AsSlice())
 	return c.sendICMP(netip.IPv6Unspecified(), group, header.ICMPv6NeighborSolicit, body)
@@ -121,8 +121,8 @@ func (c *neighborConn) sendARP(sender netip.Addr) error {
 	return c.send(header.EthernetBroadcastAddress, request)
 }
 
-func (c *neighborConn) sendICMP(from netip.Addr, group tcpip.Address, kind header.ICMPv6Type, body []byte) error {
-	packet := gateway.ICMPPacket(from, netip.AddrFrom16(group.As16()), byte(kind), body)
+func (c *neighborConn) sendICMP(from, group netip.Addr, kind header.ICMPv6Type, body []byte) error {
+	packet := gateway.ICMPPacket(from, group, byte(kind), body)
 	return c.send(header.EthernetAddressFromMulticastIPv6Address(group), packet)
 }
 

@@ -28,7 +28,7 @@ type continuation struct {
 }
 
 func (f forwarder) decide(protocol netplan.Protocol, id stack.TransportEndpointID) (continuation, bool) {
-	return f(protocol, fromStackAddress(id.RemoteAddress), netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort))
+	return f(protocol, id.Remote.Addr(), id.Local)
 }
 
 const sendReset = true // the argument of ForwarderRequest.Complete

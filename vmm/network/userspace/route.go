@@ -37,8 +37,8 @@ func parsePacket(data []byte) (p packet, valid bool) {
 
 	p = packet{
 		data:     data,
-		from:     fromStackAddress(ip.SourceAddress()),
-		to:       fromStackAddress(ip.DestinationAddress()),
+		from:     ip.SourceAddress(),
+		to:       ip.DestinationAddress(),
 		protocol: ip.TransportProtocol(),
 		payload:  ip.Payload(),
 	}

@@ -43,7 +43,10 @@ func newNetStack(f forwarder, maxHandshakes int) (*netStack, error) {
 
 	const defaultWindow = 0
 	tcpForwarder := tcp.NewForwarder(s.Stack, defaultWindow, maxHandshakes, f.forwardTCP)
-	udpForwarder := udp.NewForwarder(s.Stack, f.forwardUDP)
+	udpForwarder := udp.NewForwarder(s.Stack, func(r *udp.ForwarderRequest) (handled bool) {
+		f.forwardUDP(r)
+		return true // or the stack would answer a refused datagram with an ICMP error
+	})
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcpForwarder.HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udpForwarder.HandlePacket)
 	s.SetRouteTable([]tcpip.Route{
@@ -193,13 +196,6 @@ func protocolOf(a netip.Addr) tcpip.NetworkProtocolNumber {
 	return ipv6.ProtocolNumber
 }
 
-func toStackAddress(a netip.Addr) tcpip.Address { return tcpip.AddrFromSlice(a.AsSlice()) }
-
-func fromStackAddress(a tcpip.Address) netip.Addr {
-	converted, _ := netip.AddrFromSlice(a.AsSlice())
-	return converted
-}
-
 func fullAddress(a netip.AddrPort) tcpip.FullAddress {
-	return tcpip.FullAddress{NIC: nicID, Addr: toStackAddress(a.Addr()), Port: a.Port()}
+	return tcpip.FullAddress{NIC: nicID, Addr: a.Addr(), Port: a.Port()}
 }

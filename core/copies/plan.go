@@ -202,25 +202,33 @@ func (s View) planBound(g Group, edits []*Edit) {
 	}
 
 	hosts := s.chooseHosts(g, edits)
-	needed := s.neededHosts(edits, hosts)
+	common := commonHosts(edits)
+	needed := s.neededHosts(edits, hosts, common)
 	for _, e := range edits {
 		e.continueRepair(g)
-		e.moveCopies(s.fillWithPresentHosts(e.Volume, s.hostsFor(e.Volume, hosts)), g.Target, needed)
+		e.moveCopies(s.finalHosts(e.Volume, hosts, common), g.Target, needed)
 		e.queueCatchUps()
 		e.startDueVerifications()
 		e.requestDiskTests()
 	}
 }
 
-// neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
-// A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
-func (s View) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
-	common := InSyncHosts(edits[0].Volume)           // have each volume in sync now
-	successors := s.hostsFor(edits[0].Volume, hosts) // are chosen for each volume
-	wanted := Wanted(edits[0].Volume)
+// commonHosts returns the hosts that have an in-sync copy of each volume.
+func commonHosts(edits []*Edit) []uint64 {
+	common := InSyncHosts(edits[0].Volume)
 	for _, e := range edits {
 		common = intersect(common, InSyncHosts(e.Volume))
-		successors = intersect(successors, s.hostsFor(e.Volume, hosts))
+	}
+	return common
+}
+
+// neededHosts returns the common hosts of a group, unless enough of their successors are among them.
+// A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
+func (s View) neededHosts(edits []*Edit, hosts, common []uint64) []uint64 {
+	successors := s.finalHosts(edits[0].Volume, hosts, common) // are chosen for each volume
+	wanted := Wanted(edits[0].Volume)
+	for _, e := range edits {
+		successors = intersect(successors, s.finalHosts(e.Volume, hosts, common))
 		wanted = min(wanted, Wanted(e.Volume))
 	}
 
@@ -440,13 +448,14 @@ func (s View) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 	return suitable[:min(len(suitable), Wanted(v))]
 }
 
-// fillWithPresentHosts appends hosts with an in-sync mirror of a volume, until chosen has as many as the volume wants.
-// If too few hosts have room for the whole group, a small volume would otherwise never retire a surplus mirror.
-func (s View) fillWithPresentHosts(v *logv1.ClusterVolume, chosen []uint64) []uint64 {
-	for _, c := range v.Copies {
-		canStay := staysInSync(c.GetMirror()) && s.isSteady(c.NodeId)
-		if canStay && len(chosen) < Wanted(v) && !slices.Contains(chosen, c.NodeId) {
-			chosen = append(chosen, c.NodeId)
+// finalHosts is hostsFor, filled up with hosts that have an in-sync mirror. If too few hosts suit the VM or have room for
+// the whole group, a volume would otherwise never retire a surplus mirror. The common hosts come first, so all volumes keep the same.
+func (s View) finalHosts(v *logv1.ClusterVolume, hosts, common []uint64) []uint64 {
+	chosen := s.hostsFor(v, hosts)
+	for _, id := range slices.Concat(common, InSyncHosts(v)) {
+		canStay := staysInSync(On(v, id).GetMirror()) && s.isSteady(id)
+		if canStay && len(chosen) < Wanted(v) && !slices.Contains(chosen, id) {
+			chosen = append(chosen, id)
 		}
 	}
 	return chosen

@@ -336,6 +336,39 @@ func TestSurplusMirrorIsRetiredWhileAnotherVolumeLacksHosts(t *testing.T) {
 	}
 }
 
+// The hosts 2 and 3 have lost a path that the VM shares, and only host 4 can replace one of them.
+func TestSurplusMirrorIsRetiredWhileTooFewHostsSuitTheVM(t *testing.T) {
+	s := View{
+		Labels: noLabels,
+		Suits:  func(_ *logv1.VM, n *logv1.Node) bool { return n.Id == 1 || n.Id == 4 },
+		Node: func(id uint64) *logv1.Node {
+			return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+		},
+	}
+	g := Group{
+		Writer: &logv1.VM{}, Host: 1, IsInUse: true,
+		Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) },
+	}
+	for _, mirrors := range [][]uint64{{2, 3, 4}, {3, 2, 4}} {
+		v := &logv1.ClusterVolume{NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 3}, Replication: &logv1.Replication{}}
+		for _, id := range mirrors {
+			v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, State: asMirror(&logv1.Mirror{State: inSync})})
+		}
+		g.Volumes = append(g.Volumes, v)
+	}
+
+	for range 2 { // the second plan must keep the choice
+		for i, e := range s.Plan(g) {
+			g.Volumes[i] = e.Volume
+			for _, c := range e.Volume.Copies {
+				if want := c.NodeId == 3; c.GetMirror().Retiring != want {
+					t.Errorf("the mirror of volume %d on host %d retires: %t, want %t", i, c.NodeId, c.GetMirror().Retiring, want)
+				}
+			}
+		}
+	}
+}
+
 // layout describes the volumes of one VM, which each need two copies, and the hosts 1 to 5.
 type layout struct {
 	// volumes has the hosts with an in-sync copy of each volume, the writer's first.

@@ -229,3 +229,24 @@ func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
 	c.Must("backup", "restore", "-y", "a")
 	check("a")
 }
+
+// virtiofsd writes to the memory of an emulated guest without QEMU's knowledge, and that memory may have held another program.
+func TestGuestRunsTheProgramsOfItsShare(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t)
+	c := upForImages(t, 1)
+	image := startRegistry(t).Image("debian")
+
+	// Each new copy of perl is read from the host, into the pages that a copy of bash has just left.
+	const script = `for i in {1..20}; do
+	cp /usr/bin/perl /work/$i && sync /work/$i && dd if=/work/$i iflag=nocache count=0 status=none
+	cp /usr/bin/bash /tmp/bash && /tmp/bash -c : && rm /tmp/bash
+	/work/$i -e 'print "."' || echo "run $i has ended with $?"
+done`
+	run := c.Command(t.Context(), "run", "--rm", "-v", dir+":/work", image, "bash", "-c", script)
+	run.Env = []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
+	if r := runAndCapture(t, run, ""); r.code != 0 || r.out != strings.Repeat(".", 20) {
+		t.Error(r)
+	}
+}

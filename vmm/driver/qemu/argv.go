@@ -226,12 +226,21 @@ func (m Machine) balloonMiB(b driver.Boot) uint64 {
 func (m Machine) kernelCmdline(b driver.Boot) (string, error) {
 	args := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=t"}
 	if !m.KVM {
-		args = append(args, "nokaslr", "mitigations=off", "cryptomgr.notests", "init_on_alloc=0")
+		args = append(args, "nokaslr", "mitigations=off", "cryptomgr.notests", pageClearingArg(b))
 		if m.TSCKHz > 0 {
 			args = append(args, TimerArgs(m.TSCKHz))
 		}
 	}
 	return b.CommandLine(args...)
+}
+
+// pageClearingArg says whether an emulated guest clears each page that it allocates. That is slow, but a guest with shares needs it:
+// QEMU doesn't see the writes of virtiofsd, and would otherwise run its translation of the code that a page had before.
+func pageClearingArg(b driver.Boot) string {
+	if len(b.Shares) > 0 {
+		return "init_on_alloc=1"
+	}
+	return "init_on_alloc=0"
 }
 
 // TimerArgs returns the kernel arguments for an emulated guest, given the TSC frequency of the host in kHz.

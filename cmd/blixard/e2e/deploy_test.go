@@ -83,7 +83,10 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 
 	// One failed build keeps all VMs as they are, also the one to be pruned.
 	broken := c.projectFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleepingLines...)
-	c.Fails(failure.ExitError, []string{"could not be built", "db was not restarted, and has its earlier spec again"}, "deploy", "-y", broken, "--prune")
+	c.Fails(failure.ExitError, []string{
+		"could not be built", "db was not restarted, and has its earlier spec again",
+		"deploy again; 'blixard logs --build mail' shows the build log; --skip mail deploys the others",
+	}, "deploy", "-y", broken, "--prune")
 	c.mustPrint([]string{"db unchanged mail unchanged old no longer in the flake delete"}, "deploy", "-y", second, "--prune")
 	expectStarts("db 3/1, mail 4/2, manual 1/1")
 	if names := c.Must("vm", "list", "-o", "name"); names != "db\nmail\nmanual\n" {

@@ -121,7 +121,11 @@ func TestRepeatedDeployReplacesLostDerivation(t *testing.T) {
 	dir := c.projectFlake(`nixosConfigurations.web = guest { };`, sleepingLines...)
 	putFile(t, dir+"/build.sh", "[ -e "+permit+" ] || exit 1\n"+string(orPanic(os.ReadFile(dir+"/build.sh"))))
 	c.commit(dir)
-	c.Fails(failure.ExitError, []string{"could not be built"}, "deploy", "-y", dir)
+	failed := c.Fails(failure.ExitError, []string{"could not be built", "'blixard logs --build web'"}, "deploy", "-y", dir)
+	if strings.Contains(failed.err, "console log") {
+		t.Errorf("the deploy has asked for the console of a VM that was never built:\n%s", failed.err)
+	}
+	c.Must("logs", "--build", "web")
 
 	n.Kill()
 	c.machine(n).wipeStore()

@@ -589,7 +589,7 @@ func TestRecoveryKeepsPendingReplicaWhileAnotherIsDown(t *testing.T) {
 			r := New(plan)
 			r.vms[changeOf("web-2")].submitted = test.isRestarted
 			c.setDown("web-2", test.isDown)
-			r.beginRecovery(task{}, &Error{What: "another step has failed"})
+			r.beginRecovery(task{}, nil, &Error{What: "another step has failed"})
 
 			// A recovery that only reads leaves web-1 as it is.
 			step := r.Next(Result{})

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
@@ -14,7 +15,8 @@ import (
 const outputBytes = 16 << 10
 
 // fail handles the failure of a task. The first one replaces the remaining tasks by those of the recovery.
-func (r *Rollout) fail(t task, err *Error) {
+// seen is the task's VM after the failure, or nil.
+func (r *Rollout) fail(t task, seen *blixardv1.VM, err *Error) {
 	switch {
 	case t.overtakes != nil:
 		mark.Reach("deploys: a replica has gone down since the plan, and restarts first")
@@ -24,7 +26,7 @@ func (r *Rollout) fail(t task, err *Error) {
 	case t.optional:
 		r.report(t.Change, "is not required, so its dependents start without it: %v", err)
 	case r.Failure == nil:
-		r.beginRecovery(t, err)
+		r.beginRecovery(t, seen, err)
 	case t.Change != nil:
 		mark.Reach("deploys: the recovery of a service fails")
 		r.abandonService(t, err)
@@ -51,15 +53,18 @@ func (r *Rollout) swapTurns(a, b *Change) {
 }
 
 // beginRecovery records the first failure, and replaces the remaining tasks.
-func (r *Rollout) beginRecovery(t task, err *Error) {
+func (r *Rollout) beginRecovery(t task, seen *blixardv1.VM, err *Error) {
 	mark.ReachIf(r.committed, "deploys: a step fails after the commit")
 	r.Failure = err
 	r.failed = t.Change
 
 	s := &schedule{}
-	if t.awaitsStart() {
+	switch {
+	case hasNixBuildFailed(seen):
+		err.Next = r.adviceAfterFailure(t.Change, fmt.Sprintf("'blixard logs --build %s' shows the build log", t.Name))
+	case t.awaitsStart():
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
-		err.Next = r.adviceAfterFailedStart(t.Change)
+		err.Next = r.adviceAfterFailure(t.Change, r.outputAdvice(t.Change))
 	}
 	if !r.committed && !r.plan.Options.Rollback {
 		changed := filter(r.plan.Submissions(), func(c *Change) bool { return r.vms[c].submitted || c.Pending })
@@ -97,14 +102,28 @@ func (r *Rollout) resumeDisplaced(s *schedule) {
 	}
 }
 
-func (r *Rollout) adviceAfterFailedStart(c *Change) string {
-	advice := "correct the project's files, and deploy again"
+// hasNixBuildFailed reports whether the newest spec of a VM could not be built by Nix. The VM may still run an earlier one.
+func hasNixBuildFailed(vm *blixardv1.VM) bool {
+	status := vm.GetStatus()
+	return isNix(vm.GetSpec()) && (vocab.ReasonOf(status) == vocab.BuildFailed || status.GetBuild().GetMessage() != "")
+}
+
+// outputAdvice says where the output of a VM is after its start has failed, or returns "" if the recovery deletes the VM.
+func (r *Rollout) outputAdvice(c *Change) string {
 	switch {
 	case c.VM().isAddedReplica():
+		return ""
 	case len(r.vms[c].seen.GetStatus().GetBoot().GetFailedUnits()) > 0: // the guest chooses the names, so they are not part of a command
-		advice += fmt.Sprintf("; 'blixard logs %s --unit UNIT' shows a unit's journal, which a rollback or a restore may lose", c.Name)
-	default:
-		advice += fmt.Sprintf("; 'blixard logs %s' shows all output", c.Name)
+		return fmt.Sprintf("'blixard logs %s --unit UNIT' shows a unit's journal, which a rollback or a restore may lose", c.Name)
+	}
+	return fmt.Sprintf("'blixard logs %s' shows all output", c.Name)
+}
+
+// adviceAfterFailure returns the next steps for a VM that its source keeps from working. logAdvice may be empty.
+func (r *Rollout) adviceAfterFailure(c *Change, logAdvice string) string {
+	advice := "correct the project's files, and deploy again"
+	if logAdvice != "" {
+		advice += "; " + logAdvice
 	}
 	if len(r.plan.Groups) > 1 && !c.IsContainer() {
 		advice += fmt.Sprintf("; --skip %s deploys the others", c.group.Name)

@@ -143,7 +143,7 @@ func (r *Rollout) takeResult(res Result) bool {
 	case err != nil && r.toleratesFailure(t, res.VM):
 		r.continueWithout(t.Change, err)
 	case err != nil:
-		r.fail(t, err)
+		r.fail(t, res.VM, err)
 	case t.verb == inspect:
 		r.vms[t.Change].wasFoundUp = isUp(r.vms[t.Change].seen)
 		r.tasks = append(r.recoverVM(t.Change), r.tasks...)
@@ -212,7 +212,7 @@ func (r *Rollout) judgeBatch(res Result) {
 			continue
 		}
 		if r.Failure == failureBefore {
-			r.fail(t, errs[i])
+			r.fail(t, nil, errs[i])
 		} else {
 			r.report(t.Change, "was not created: %v", errs[i])
 		}

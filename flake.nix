@@ -22,7 +22,7 @@
 
       commit = self.shortRev or self.dirtyShortRev or "";
 
-      blixard = { buildGoModule, callPackage, stdenv }: buildGoModule rec {
+      blixard = { buildGoLatestModule, callPackage, stdenv }: buildGoLatestModule rec {
         pname = "blixard";
         version = lib.fileContents ./cmd/blixard/version/VERSION;
         src = self;
@@ -60,7 +60,7 @@
       # Everything that scripts/test and scripts/demo need.
       devShells = each (pkgs: {
         default = pkgs.mkShell {
-          packages = [ pkgs.go pkgs.nodejs pkgs.just pkgs.qemu pkgs.e2fsprogs pkgs.dpkg pkgs.redis pkgs.shellcheck pkgs.nix ];
+          packages = [ pkgs.go_latest pkgs.nodejs_26 pkgs.just pkgs.qemu pkgs.e2fsprogs pkgs.dpkg pkgs.redis pkgs.shellcheck pkgs.nix ];
         };
       });
 

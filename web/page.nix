@@ -1,7 +1,8 @@
 # Builds the page for flake.nix. The fetchers of nixpkgs need URLs in the lock file, which has none.
 # So npm downloads each package by its name, and the hash in the lock file pins it.
-{ lib, stdenv, runCommand, cacert, nodejs, src }:
+{ lib, stdenv, runCommand, cacert, nodejs_26, src }:
 let
+  nodejs = nodejs_26;
   cpu = if stdenv.buildPlatform.isAarch64 then "arm64" else "x64";
   isNeeded = path: p: path != "" && lib.elem "linux" (p.os or [ "linux" ]) && lib.elem cpu (p.cpu or [ cpu ]);
   packages = lib.filterAttrs isNeeded (lib.importJSON ./package-lock.json).packages;

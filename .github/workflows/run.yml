@@ -54,9 +54,11 @@ jobs:
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro"
             --volume "$PWD:/blixard" --workdir /blixard
           )
-          docker run --rm "${options[@]}" golang:1.26-bookworm bash -ec "
+          docker run --rm "${options[@]}" golang:1.27-bookworm bash -ec "
             git config --system --add safe.directory /blixard
             scripts/setup --packages shellcheck xz-utils
+            micromamba create -qy -p /opt/tools --override-channels -c conda-forge nodejs=26 python=3.15
+            export PATH=/opt/tools/bin:\$PATH
             $COMMAND"
 
       - name: Make the reports readable

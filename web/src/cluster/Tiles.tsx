@@ -1,4 +1,4 @@
-import { Component } from "preact";
+import { Component, createRef } from "preact";
 import { isPod, memoryOf } from "../model/vm";
 import { byName } from "../state/cluster";
 import { vmURL } from "../state/route";
@@ -42,8 +42,10 @@ interface Props {
 }
 
 class TileLink extends Component<Props> {
+  #link = createRef<HTMLAnchorElement>();
+
   componentDidMount() {
-    glideIn(this.props.tile.vm.uid, this.base as Element);
+    glideIn(this.props.tile.vm.uid, this.#link.current!);
   }
 
   shouldComponentUpdate({ tile, compact, isTabStop }: Props) {
@@ -56,6 +58,7 @@ class TileLink extends Component<Props> {
     const label = `${vm.name}, ${state.text}, ${memory}`;
     return (
       <a
+        ref={this.#link}
         id={tileID(vm.uid)}
         class={`tile ${state.tone}${predicted ? " predicted" : ""}`}
         style={{ gridArea: gridArea(units) }}

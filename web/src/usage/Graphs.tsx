@@ -76,7 +76,7 @@ export function Graphs({ of }: { of: Query<StatsHistory> }) {
 
 function Graph({ chart, points }: { chart: Chart; points: Point[] }) {
   const element = useRef<HTMLDivElement>(null);
-  const plot = useRef<uPlot>();
+  const plot = useRef<uPlot>(null);
   const [pointedAt, setPointedAt] = useState<number | null>();
 
   useLayoutEffect(() => {

@@ -33,7 +33,7 @@ func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Op
 			Code: failure.ExitError,
 			What: "this program was built without the web console",
 			Why:  "only scripts/build builds the page, and it requires Node.js",
-			Next: "run 'scripts/setup --node && scripts/build' in Blixard's source",
+			Next: "install Node.js 26, and run 'scripts/build' in Blixard's source",
 		}
 	}
 	if flags.RequestID != "" || !flags.Wait {

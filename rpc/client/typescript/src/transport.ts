@@ -45,7 +45,6 @@ export class FailoverTransport implements Transport {
 
   async #newRequestId() {
     this.#revision ||= (await createClient(ClusterService, this).getRevision({})).revision;
-    const crypto = globalThis.crypto ?? (await import("node:crypto")); // Node.js 18 lacks the global
     return `${this.#revision}-${crypto.randomUUID().replaceAll("-", "")}`;
   }
 

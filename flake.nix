@@ -28,7 +28,7 @@
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
-        vendorHash = "sha256-jDeuFlvM4qCtzMah6BXliHsBBCSaBsZuX98iDJ+ZAzE=";
+        vendorHash = "sha256-CQv5ijGlg6yosKrjAOdGmIPNxgt0sYux6EQbsHXAwG0=";
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-disk" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         # Unlike preBuild, this hook does not run for the download of the modules.

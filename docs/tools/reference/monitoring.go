@@ -16,7 +16,7 @@ import (
 )
 
 // Prometheus reveals the parts of a description only in its text.
-var descPattern = regexp.MustCompile(`fqName: "(\w+)", help: (".*"), constLabels.*variableLabels: \{(.*?)\}`)
+var descPattern = regexp.MustCompile(`fqName: "(\w+)", help: (".*"), unit: .*variableLabels: \{(.*?)\}`)
 
 // metricSubjects maps the word after blixard_ to a heading. The other metrics are about the cluster.
 var metricSubjects = map[string]string{

@@ -389,7 +389,11 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		list = append(list, "another image for "+cmp.Or(newImage, "a container"))
 	}
 	list = append(list, diffFields(withDefaultsShown(old, c), c.Spec)...)
-	list = append(list, diffPackages(g, c)...)
+	packages := diffPackages(g, c)
+	list = append(list, packages...)
+	if len(packages) == 0 && hasOtherSystem(old.GetFlake(), c.Spec.GetFlake()) {
+		list = append(list, "configuration")
+	}
 	if c.Retag {
 		list = append(list, "labels")
 	}
@@ -407,6 +411,11 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 		return nil
 	}
 	return []string{"configuration"}
+}
+
+// hasOtherSystem reports whether the runners of two flakes differ, although no field of their specs explains that.
+func hasOtherSystem(old, next *blixardv1.Flake) bool {
+	return old.GetStorePath() != next.GetStorePath() && proto.Equal(old.GetConfig(), next.GetConfig())
 }
 
 // withDefaultsShown returns old with the defaults that the new spec of a VM replaces, so that a plan shows "copies 1 → 2"

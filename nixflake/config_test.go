@@ -50,9 +50,9 @@ func TestConfigCountsTheMemoryThatTheRunnerUses(t *testing.T) {
 	checkRecords(t, map[string]string{
 		`mem = 4096; hotplugMem = 1024;`:                                  "5120",
 		`hypervisor = "cloud-hypervisor"; mem = 4096; hotplugMem = 1024;`: "2048",
-		`balloonMem = 100;`:                                               "612",
-		`hypervisor = "cloud-hypervisor"; balloonMem = 100;`:              "712",
-		`balloon = true; balloonMem = throw "removed";`:                   "512",
+		`balloonMem = 100;`: "612",
+		`hypervisor = "cloud-hypervisor"; balloonMem = 100;`: "712",
+		`balloon = true; balloonMem = throw "removed";`:      "512",
 	}, func(c *blixardv1.MicrovmConfig) string { return fmt.Sprint(c.MemoryMiB()) })
 }
 

@@ -9,14 +9,14 @@ import (
 // exactFit returns a need that uses every feature, and a host that has just enough for it.
 func exactFit() (*Host, *Requirements) {
 	return &Host{
-			ID: 7, Capacity: Resources{900_000, 5000, 70_000, 0}, Used: Resources{100_000, 2000, 30_000, 0}, Hypervisors: []Hypervisor{{ID: 3, Can: 4}},
-			Labels: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/./", "/data"},
-			Interfaces: map[string]string{"tap1": "db"}, Devices: map[string]int{"gpu": 2},
-		}, &Requirements{
-			Resources: Resources{800_000, 3000, 40_000, 0}, Accept: []HypervisorOption{{ID: 3, Name: "qemu", KVM: true}}, Wants: []Capability{{4, "pause"}},
-			Require: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/www"}, Ports: []Port{{Number: 80}},
-			Interfaces: []string{"tap0"}, Devices: []Devices{{"gpu", 2}}, Only: 7, Local: []Local{{Host: 7, What: "disk root", Where: "n7"}},
-		}
+		ID: 7, Capacity: Resources{900_000, 5000, 70_000, 0}, Used: Resources{100_000, 2000, 30_000, 0}, Hypervisors: []Hypervisor{{ID: 3, Can: 4}},
+		Labels: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/./", "/data"},
+		Interfaces: map[string]string{"tap1": "db"}, Devices: map[string]int{"gpu": 2},
+	}, &Requirements{
+		Resources: Resources{800_000, 3000, 40_000, 0}, Accept: []HypervisorOption{{ID: 3, Name: "qemu", KVM: true}}, Wants: []Capability{{4, "pause"}},
+		Require: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/www"}, Ports: []Port{{Number: 80}},
+		Interfaces: []string{"tap0"}, Devices: []Devices{{"gpu", 2}}, Only: 7, Local: []Local{{Host: 7, What: "disk root", Where: "n7"}},
+	}
 }
 
 func TestEachMismatchIsOneObstacle(t *testing.T) {

@@ -21,6 +21,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
+var promQL = parser.NewParser(parser.Options{})
+
 // Each alert fires when it should, and none fires in a healthy cluster. Prometheus's own engine
 // evaluates the rules over an hour, as 'promtool test rules' does.
 func TestAlertsFire(t *testing.T) {
@@ -167,7 +169,7 @@ var staleMarker = math.Float64frombits(promvalue.StaleNaN)
 
 // setSeries sets a series, in the notation of promtool: 0+1x120.
 func (w scraped) setSeries(series, values string) {
-	_, list, err := parser.ParseSeriesDesc(series + " " + values)
+	_, list, err := promQL.ParseSeriesDesc(series + " " + values)
 	if err != nil {
 		panic(fmt.Sprintf("%s %s: %v", series, values, err))
 	}
@@ -252,7 +254,7 @@ func (w scraped) Querier(_, _ int64) (promstorage.Querier, error) {
 	return &promstorage.MockQuerier{SelectMockFunction: func(_ bool, _ *promstorage.SelectHints, match ...*labels.Matcher) promstorage.SeriesSet {
 		set := &seriesSet{}
 		for _, series := range slices.Sorted(maps.Keys(w)) {
-			l, err := parser.ParseMetric(series)
+			l, err := promQL.ParseMetric(series)
 			if err != nil {
 				panic(err)
 			}

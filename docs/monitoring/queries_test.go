@@ -26,7 +26,7 @@ func TestMonitoringQueriesUseExistingMetrics(t *testing.T) {
 	// check validates an expression, and returns the labels of its result.
 	check := func(where, text string) []string {
 		t.Helper()
-		expr, err := promql.ParseExpr(text)
+		expr, err := promQL.ParseExpr(text)
 		if err != nil {
 			t.Errorf("%s: %s: %v", where, text, err)
 			return nil
@@ -81,7 +81,7 @@ func TestMonitoringQueriesUseExistingMetrics(t *testing.T) {
 		"blixard_nothing", "sum by (nobody) (blixard_vms)", `blixard_vms{color="red"}`, "sum(rate(blixard_vms)", "rate(blixard_vms)",
 		"sum by (phase) (blixard_vms) * on (node) sum by (phase) (blixard_vms)", "histogram_quantile(0.9, blixard_vms)",
 	} {
-		expr, err := promql.ParseExpr(wrong)
+		expr, err := promQL.ParseExpr(wrong)
 		if err == nil {
 			_, err = resultLabels(expr, series, map[string]bool{})
 		}

@@ -179,8 +179,8 @@ func TestNoRequestGetsALoginOrALocalFile(t *testing.T) {
 		`{"kind":"TOKEN_KIND_NODE","lifetime":"86400s"}`:                "AccessService/CreateToken",
 		`{"name":"a","spec":{"image":{},"devices":[{}]}}`:               "VMService/CreateVM",
 		`{"changes":[{"createSecret":{"name":"a"}}]}`:                   "VMService/PlanVMs",
-		`{"name":"n1"}`:                        "NodeService/ConfirmNodeOff",
-		`{"name":"db","spec":{` + share + `}}`: "VMService/UpdateVM",
+		`{"name":"n1"}`:                                              "NodeService/ConfirmNodeOff",
+		`{"name":"db","spec":{` + share + `}}`:                       "VMService/UpdateVM",
 		`{"name":"db","updateMask":["spec"],"spec":{` + share + `}}`: "VMService/UpdateVM",
 	} {
 		if status, answer := c.post("/blixard.v1."+method, body); status != http.StatusForbidden || !strings.Contains(answer, "web console") {

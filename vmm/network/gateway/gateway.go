@@ -102,9 +102,9 @@ func (g Guest) answerIPv6(ip header.IPv6) [][]byte {
 		return nil
 	}
 	switch {
-	case ip.TransportProtocol() == header.ICMPv6ProtocolNumber:
+	case ip.NextHeader() == uint8(header.ICMPv6ProtocolNumber):
 		return g.answerNDP(ip)
-	case ip.TransportProtocol() == header.UDPProtocolNumber && header.IsV6MulticastAddress(ip.DestinationAddress()):
+	case ip.NextHeader() == uint8(header.UDPProtocolNumber) && header.IsV6MulticastAddress(ip.DestinationAddress()):
 		return g.answerDHCPv6(ip.SourceAddress(), udpPayload(ip.Payload(), dhcpv6ServerPort))
 	}
 	return nil

@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"debug/elf"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -235,18 +237,50 @@ func TestGuestRunsTheProgramsOfItsShare(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	dir := newWorkDir(t)
+	for code := range byte(10) {
+		orPanic(0, os.WriteFile(fmt.Sprint(dir, "/", code), exitingProgram(code), 0o755))
+	}
 	c := upForImages(t, 1)
 	image := startRegistry(t).Image("debian")
 
-	// Each new copy of perl is read from the host, into the pages that a copy of bash has just left.
-	const script = `for i in {1..20}; do
-	cp /usr/bin/perl /work/$i && sync /work/$i && dd if=/work/$i iflag=nocache count=0 status=none
-	cp /usr/bin/bash /tmp/bash && /tmp/bash -c : && rm /tmp/bash
-	/work/$i -e 'print "."' || echo "run $i has ended with $?"
+	const script = `for round in {1..5}; do
+	for code in $(shuf -i 0-9); do /work/$code; got=$?; [ $got = $code ] || echo "program $code has ended with $got"; done
+	echo 1 >/proc/sys/vm/drop_caches
 done`
-	run := c.Command(t.Context(), "run", "--rm", "-v", dir+":/work", image, "bash", "-c", script)
+	run := c.Command(t.Context(), "run", "--rm", "--privileged", "-v", dir+":/work", image, "bash", "-c", script)
 	run.Env = []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
-	if r := runAndCapture(t, run, ""); r.code != 0 || r.out != strings.Repeat(".", 20) {
+	if r := runAndCapture(t, run, ""); r.code != 0 || r.out != "" {
 		t.Error(r)
 	}
+}
+
+// exitingProgram returns an ELF file for x86-64 that ends with an exit code. Each page adds that code to a sum.
+func exitingProgram(code byte) []byte {
+	const (
+		address     = 0x400000
+		pageSize    = 4096
+		pages       = 257 // an exit code is the sum modulo 256
+		size        = (pages + 1) * pageSize
+		headerSize  = 64
+		segmentSize = 56
+	)
+	header := elf.Header64{
+		Ident: [elf.EI_NIDENT]byte{0x7f, 'E', 'L', 'F', byte(elf.ELFCLASS64), byte(elf.ELFDATA2LSB), byte(elf.EV_CURRENT)},
+		Type:  uint16(elf.ET_EXEC), Machine: uint16(elf.EM_X86_64), Version: uint32(elf.EV_CURRENT),
+		Entry: address + pageSize, Phoff: headerSize, Ehsize: headerSize, Phentsize: segmentSize, Phnum: 1,
+	}
+	segment := elf.Prog64{Type: uint32(elf.PT_LOAD), Flags: uint32(elf.PF_R | elf.PF_X), Vaddr: address, Filesz: size, Memsz: size}
+
+	program := orPanic(binary.Append(nil, binary.LittleEndian, header))
+	program = orPanic(binary.Append(program, binary.LittleEndian, segment))
+	program = append(program, make([]byte, size-len(program))...)
+	for page := 1; page <= pages; page++ {
+		add := []byte{0x83, 0xc7, code}        // add edi, code
+		next := []byte{0xe9, 0xf8, 0x0f, 0, 0} // jmp to the next page
+		if page == pages {
+			next = []byte{0xb8, 60, 0, 0, 0, 0x0f, 0x05} // mov eax, SYS_exit; syscall
+		}
+		copy(program[page*pageSize:], append(add, next...))
+	}
+	return program
 }

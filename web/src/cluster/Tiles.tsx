@@ -55,7 +55,9 @@ class TileLink extends Component<Props> {
   render({ tile: { vm, state, units, predicted }, compact, isTabStop }: Props) {
     const memory = bytes(memoryOf(vm));
     const content = isPod(vm) ? `Pod of ${vm.containers.length}` : memory;
-    const label = `${vm.name}, ${state.text}, ${memory}`;
+    const detail = state.tone === "good" ? content : state.text;
+    // The label begins with the visible text, so that a user can say it (WCAG 2.5.3).
+    const label = [vm.name, ...new Set([detail, state.text, memory])].join(", ");
     return (
       <a
         ref={this.#link}
@@ -70,7 +72,7 @@ class TileLink extends Component<Props> {
         {!compact && (
           <>
             <b>{vm.name}</b>
-            <small>{state.tone === "good" ? content : state.text}</small>
+            <small>{detail}</small>
           </>
         )}
       </a>

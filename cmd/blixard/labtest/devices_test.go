@@ -88,6 +88,7 @@ func testDeviceRefusals(m machine) {
 }
 
 func testDeviceHandover(m machine) {
+	others := m.run(listGuests)
 	next := "cloud-hypervisor"
 	if !m.hasHypervisor(next) {
 		m.t.Run(next, func(t *testing.T) { skipMissing(t, next) })
@@ -96,7 +97,7 @@ func testDeviceHandover(m machine) {
 	// useDisk expects a controller that was reset, and leaves it configured.
 	useDisk := func(vm, hypervisor, previous string) {
 		m.await("", "blixard exec "+vm+" true")
-		m.expect("^19000[0-9]{5}$", "ps -o uid= -p "+m.newGuest(""))
+		m.expect("^19000[0-9]{5}$", "ps -o uid= -p "+m.newGuest(others))
 		if hypervisor != "qemu" { // whose firmware configures the controller before the guest starts
 			m.expect("^0x00000000$", inGuest(vm, readRegister))
 		}
@@ -124,6 +125,7 @@ func testDeviceHandover(m machine) {
 }
 
 func testDeviceOfFlake(m machine) {
+	others := m.run(listGuests)
 	m.run(apt + "install nix-bin >/tmp/apt.log; mkdir -p /etc/nix /var/tmp/devices")
 	m.run(`printf 'sandbox = false\nbuild-users-group =\n' >>/etc/nix/nix.conf; systemctl restart blixard`)
 	defer m.run("sed -i '$d' /etc/nix/nix.conf; sed -i '$d' /etc/nix/nix.conf")
@@ -146,7 +148,7 @@ func testDeviceOfFlake(m machine) {
 		m.await("^device disk: "+singleDisk+"$", "blixard node get m1 | grep ^device")
 		m.run("blixard vm create -y runner --network none --stop-timeout 1s --flake path:/var/tmp/devices#" + name)
 		m.await("the disk had: "+note, "blixard logs runner")
-		m.expect("^microvm$", "ps -o user= -p "+m.newGuest(""))
+		m.expect("^microvm$", "ps -o user= -p "+m.newGuest(others))
 		m.run("blixard rm -f runner")
 		note = "runner of " + name
 	}

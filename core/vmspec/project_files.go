@@ -14,12 +14,12 @@ const FilesInfix = "_deployed-files."
 
 // FilesNumber returns the number at the end of a secret's name, or 0 if that name is not for the files of a project.
 func FilesNumber(secret string) uint32 {
-	position := strings.LastIndex(secret, FilesInfix)
-	if position < 0 {
+	_, suffix, found := strings.CutLast(secret, FilesInfix)
+	if !found {
 		return 0
 	}
 
-	number, err := strconv.ParseUint(secret[position+len(FilesInfix):], 10, 32)
+	number, err := strconv.ParseUint(suffix, 10, 32)
 	if err != nil {
 		return 0
 	}

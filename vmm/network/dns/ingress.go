@@ -62,11 +62,11 @@ func requestOf(subject string) string {
 // splitIngressName returns the parts of a name, or two empty strings unless the client is the ingress.
 func (z zone) splitIngressName(fullName string) (subject, kind string) {
 	name, isInternal := strings.CutSuffix(strings.ToLower(fullName), "."+boot.Domain+".")
-	dot := strings.LastIndexByte(name, '.')
-	if !netplan.IsIngress(z.client) || !isInternal || dot < 0 {
+	subject, kind, hasKind := strings.CutLast(name, ".")
+	if !netplan.IsIngress(z.client) || !isInternal || !hasKind {
 		return "", ""
 	}
-	return name[:dot], name[dot+1:]
+	return subject, kind
 }
 
 // mustWait reports whether a request gets no reply yet.

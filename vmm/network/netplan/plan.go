@@ -371,13 +371,10 @@ func parseAddress(text string) netip.Addr {
 
 // splitAddress splits HOST:PORT. The port is 0 if the text has none.
 func splitAddress(text string) (host string, port uint16) {
-	colon := strings.LastIndexByte(text, ':')
-	if colon < 0 {
-		return "", 0
-	}
-	n, err := strconv.ParseUint(text[colon+1:], 10, 16)
+	host, digits, _ := strings.CutLast(text, ":")
+	n, err := strconv.ParseUint(digits, 10, 16)
 	if err != nil {
 		return "", 0
 	}
-	return strings.Trim(text[:colon], "[]"), uint16(n)
+	return strings.Trim(host, "[]"), uint16(n)
 }

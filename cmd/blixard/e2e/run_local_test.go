@@ -244,10 +244,10 @@ func TestGuestRunsTheProgramsOfItsShare(t *testing.T) {
 	image := startRegistry(t).Image("debian")
 
 	const script = `for round in {1..5}; do
-	for code in $(shuf -i 0-9); do /work/$code; got=$?; [ $got = $code ] || echo "program $code has ended with $got"; done
+	for code in $(shuf -i 0-9); do /share/$code; got=$?; [ $got = $code ] || echo "program $code has ended with $got"; done
 	echo 1 >/proc/sys/vm/drop_caches
 done`
-	run := c.Command(t.Context(), "run", "--rm", "--privileged", "-v", dir+":/work", image, "bash", "-c", script)
+	run := c.Command(t.Context(), "run", "--rm", "--privileged", "-v", dir+":/share", image, "bash", "-c", script)
 	run.Env = []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
 	if r := runAndCapture(t, run, ""); r.code != 0 || r.out != "" {
 		t.Error(r)

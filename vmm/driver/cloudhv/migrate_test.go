@@ -103,7 +103,7 @@ func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
 		"--disk", `path="/here/a,b",readonly=on,ops_size=50,ops_refill_time=1000`, "--net", "mac=02:00:00:00:00:01,tap=here0",
 	})
 	adapt := func(more string) ([]byte, error) {
-		return own.adaptConfig([]byte(`{"common_cpuid": [], "vm_config": {
+		return own.adaptConfig([]byte(`{"common_cpuid": [], "memory_mode": "Postcopy", "vm_config": {
 			"memory": {"size": 1048576, "hugepages": true}, "cpus": {"boot_vcpus": 2, "max_vcpus": 2}, "fs": null, "gdb": false,
 			"payload": {"kernel": "/etc/shadow", "firmware": "/etc/shadow", "cmdline": "quiet"},
 			"disks": [{"id": "d", "path": "/dev/sda", "readonly": false, "backing_files": true, "vhost_user": true, "vhost_socket": "/s"}],
@@ -138,6 +138,14 @@ func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
 		`, "cpus": {"boot_vcpus": 2, "max_vcpus": 200}`:     "max_vcpus is 200",
 		`, "cpus": {"affinity": [{"vcpu": 0}]}`:             "affinity",
 		`, "net": [null]`:                                   "null",
+
+		// Version 55 has added the first two, and a later version may add the others.
+		`, "serial": {"mode": "Tcp", "tcp": {"address": "127.0.0.1:25"}}`:                 "serial.tcp.address",
+		`, "cpus": {"boot_vcpus": 2, "max_vcpus": 2, "profile": {"File": "/etc/shadow"}}`: "cpus.profile.File",
+		`, "disks": [{"journal": "/etc/motd"}]`:                                           "disks.journal",
+		`, "platform": {"tables": ["/etc/shadow"]}`:                                       "platform.tables",
+
+		`, "serial": {"mode": "File", "file": "/etc/motd", "file": null}`: "duplicate",
 	} {
 		if _, err := adapt(more); err == nil || !strings.Contains(err.Error(), cause) {
 			t.Errorf("%s: %v", more, err)

@@ -2,6 +2,7 @@ package cloudhv
 
 import (
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"maps"
@@ -142,10 +143,41 @@ func (own hostFiles) adaptConfig(payload []byte) ([]byte, error) {
 	if err := whole.changeChild("vm_config", own.adaptMachine); err != nil {
 		return nil, fmt.Errorf("the guest's configuration does not suit this host: %w", err)
 	}
+	whole.remove("memory_mode") // in the default mode, all memory is in the stream
 	return json.Marshal(whole)
 }
 
-// adaptMachine replaces each part of a machine that reaches the host, and rejects any part that it does not know.
+// stringFields has the parts that an arriving machine may have, each with those of its fields that may hold strings. Any part may
+// also have the strings "id" and "iommu".
+//
+// A file, a socket or an address is a string, and new versions of cloud-hypervisor add more of them, such as a console on a
+// TCP port in version 55. So a field is listed only if adaptMachine replaces it, or if it names nothing on the host.
+var stringFields = map[string][]string{
+	"balloon":           nil,
+	"console":           {"mode"},
+	"cpus":              {"core_scheduling", "profile"},
+	"debug_console":     {"mode"},
+	"disks":             {"image_type", "lock_granularity", "path", "rate_limit_group", "serial"},
+	"iommu":             nil,
+	"memory":            {"hotplug_method"},
+	"net":               {"mac", "tap", "vhost_mode"},
+	"numa":              nil,
+	"payload":           {"cmdline", "initramfs", "kernel"},
+	"pci_segments":      nil,
+	"pvpanic":           nil,
+	"rate_limit_groups": nil,
+	"rng":               {"src"},
+	"rtc":               nil,
+	"serial":            {"mode"},
+	"vsock":             {"socket", "socket_type"},
+	"watchdog":          nil,
+	"platform": {
+		"chassis_asset_tag", "oem_strings", "system_family", "system_manufacturer", "system_product_name",
+		"system_serial_number", "system_sku_number", "system_uuid", "system_version",
+	},
+}
+
+// adaptMachine replaces each part of a machine that reaches the host, and rejects any part or string that it does not know.
 func (own hostFiles) adaptMachine(machine object) error {
 	if err := errors.Join(own.adaptDisks(machine), own.adaptNICs(machine)); err != nil {
 		return err
@@ -158,8 +190,6 @@ func (own hostFiles) adaptMachine(machine object) error {
 
 		var err error
 		switch name {
-		case "disks", "net": // adapted above
-		case "balloon", "iommu", "numa", "pci_segments", "platform", "pvpanic", "rate_limit_groups", "rtc", "watchdog":
 		case "payload":
 			err = machine.changeChild(name, own.adaptPayload)
 		case "vsock":
@@ -170,32 +200,69 @@ func (own hostFiles) adaptMachine(machine object) error {
 			err = machine.changeChild(name, own.adaptMemory)
 		case "cpus":
 			err = machine.changeChild(name, own.checkCPUs)
-		case "serial", "console", "debug_console":
-			err = machine.changeChild(name, rejectFields("file", "socket"))
-		default:
-			err = fmt.Errorf("%.40q is not supported in a live move", name)
 		}
 		if err != nil {
+			return err
+		}
+		if err := rejectUnknownStrings(machine, name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// rejectUnknownStrings returns an error if stringFields lacks a part of a machine, or a string in it.
+func rejectUnknownStrings(machine object, part string) error {
+	known, isKnownPart := stringFields[part]
+	if !isKnownPart {
+		return unsupportedError(part)
+	}
+
+	// Version 2 of the package rejects duplicate names, with which a string could hide from this check.
+	var value any
+	if err := jsonv2.Unmarshal(machine[part], &value); err != nil {
+		return fmt.Errorf("%s: %w", part, err)
+	}
+	for _, path := range findStrings(part, value) {
+		field := strings.TrimPrefix(path, part+".")
+		if field != "id" && field != "iommu" && !slices.Contains(known, field) {
+			return unsupportedError(path)
+		}
+	}
+	return nil
+}
+
+// findStrings returns the path of each string in a decoded JSON value, such as "serial.tcp.address". A path has no list indexes.
+func findStrings(path string, value any) (paths []string) {
+	switch value := value.(type) {
+	case string:
+		return []string{path}
+	case []any:
+		for _, item := range value {
+			paths = append(paths, findStrings(path, item)...)
+		}
+	case map[string]any:
+		for _, name := range slices.Sorted(maps.Keys(value)) {
+			paths = append(paths, findStrings(path+"."+name, value[name])...)
+		}
+	}
+	return paths
+}
+
+func unsupportedError(name string) error {
+	return fmt.Errorf("%.40q is not supported in a live move", name)
+}
+
 func isUnset(value json.RawMessage) bool {
 	return slices.Contains([]string{"", "null", "false", "[]"}, string(value))
 }
 
-// rejectFields returns a function that fails for an object with one of the named fields.
-func rejectFields(names ...string) func(object) error {
-	return func(o object) error {
-		for _, name := range names {
-			if !isUnset(o[name]) {
-				return fmt.Errorf("%q is not supported in a live move", name)
-			}
-		}
-		return nil
+// rejectField returns an error if an object has the field name.
+func rejectField(o object, name string) error {
+	if !isUnset(o[name]) {
+		return unsupportedError(name)
 	}
+	return nil
 }
 
 // checkCPUs refuses other vCPUs than those of a boot on this host.
@@ -203,7 +270,7 @@ func (own hostFiles) checkCPUs(cpus object) error {
 	boot := numberOf(own.CPUs, "boot")
 	err := errors.Join(cpus.wantNumber("boot_vcpus", boot), cpus.wantNumber("max_vcpus", max(boot, numberOf(own.CPUs, "max"))))
 	if fieldOf(own.CPUs, "affinity") == "" {
-		err = errors.Join(err, rejectFields("affinity")(cpus))
+		err = errors.Join(err, rejectField(cpus, "affinity"))
 	}
 	return err
 }
@@ -211,7 +278,7 @@ func (own hostFiles) checkCPUs(cpus object) error {
 // adaptMemory refuses more memory than that of a boot on this host, and sets how the host backs it.
 func (own hostFiles) adaptMemory(memory object) error {
 	err := errors.Join(
-		rejectFields("zones")(memory),
+		rejectField(memory, "zones"),
 		memory.wantNumber("size", numberOf(own.Memory, "size")),
 		memory.wantNumber("hotplug_size", numberOf(own.Memory, "hotplug_size")),
 	)

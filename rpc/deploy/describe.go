@@ -96,11 +96,29 @@ func describeResource(req proto.Message) *blixardv1.DeployItem {
 		item.Effect = "delete"
 	}
 
+	if update, isUpdate := req.(*blixardv1.UpdateVolumeRequest); isUpdate {
+		item.Differences = append(item.Differences, diffVolume(update)...)
+	}
+
 	created, _ := req.(*blixardv1.CreateVolumeRequest)
 	if directory := created.GetAnnotations()[rollout.DirectoryAnnotation]; directory != "" {
 		item.Effect = "for the directory " + directory
 	}
 	return item
+}
+
+// diffVolume returns what an update sets in a volume, except its size.
+func diffVolume(update *blixardv1.UpdateVolumeRequest) (list []string) {
+	if count := update.Spec.GetCopies(); count > 0 {
+		list = append(list, fmt.Sprint(count, " copies"))
+	}
+	if slices.Contains(update.UpdateMask, "spec.backup") {
+		list = append(list, "backup "+cmp.Or(update.Spec.GetBackup(), "default"))
+	}
+	if len(update.Labels) > 0 {
+		list = append(list, "labels")
+	}
+	return list
 }
 
 func describeSize(bytes uint64) string {
@@ -266,7 +284,7 @@ func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string,
 func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []string, effect string) {
 	var effects []string
 	if len(t.changed) > 0 {
-		differences = diffVM(g, t.changed[0])
+		differences = diffVMs(g, t.changed)
 		effects = append(effects, describeRestartsOrSwitches(g, t))
 	}
 
@@ -369,6 +387,18 @@ func describeRestarts(g *rollout.Group, t tally) string {
 
 func arrow(from, to string) string { return cmp.Or(from, "none") + " → " + cmp.Or(to, "none") }
 
+// diffVMs returns each difference of some replicas once. Replicas differ from each other after a rollback or an update of one.
+func diffVMs(g *rollout.Group, vms []*rollout.Change) (list []string) {
+	for _, c := range vms {
+		for _, difference := range diffVM(g, c) {
+			if !slices.Contains(list, difference) {
+				list = append(list, difference)
+			}
+		}
+	}
+	return list
+}
+
 // diffVM returns the differences between what a VM runs and its new spec.
 func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	old := c.Before.Spec
@@ -415,7 +445,17 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 
 // hasOtherSystem reports whether the runners of two flakes differ, although no field of their specs explains that.
 func hasOtherSystem(old, next *blixardv1.Flake) bool {
-	return old.GetStorePath() != next.GetStorePath() && proto.Equal(old.GetConfig(), next.GetConfig())
+	if old.GetStorePath() == next.GetStorePath() {
+		return false
+	}
+
+	// The activation changes with each system, and a plan doesn't show it.
+	shown := func(flake *blixardv1.Flake) *blixardv1.MicrovmConfig {
+		config := proto.CloneOf(cmp.Or(flake.GetConfig(), &blixardv1.MicrovmConfig{}))
+		config.Activation = nil
+		return config
+	}
+	return proto.Equal(shown(old), shown(next))
 }
 
 // withDefaultsShown returns old with the defaults that the new spec of a VM replaces, so that a plan shows "copies 1 → 2"

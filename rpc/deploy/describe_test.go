@@ -25,7 +25,9 @@ func TestPlanShowsTheDefaultThatAChangeReplaces(t *testing.T) {
 
 func TestPlanShowsANewSystemBesideOtherChanges(t *testing.T) {
 	spec := func(copies uint32, runner string, vcpus uint32) *blixardv1.VMSpec {
-		flake := &blixardv1.Flake{StorePath: runner, Config: &blixardv1.MicrovmConfig{Vcpus: vcpus}}
+		// The script that activates a system contains its path, so the two change together.
+		config := &blixardv1.MicrovmConfig{Vcpus: vcpus, Activation: &blixardv1.MicrovmActivation{Program: runner + "-switch"}}
+		flake := &blixardv1.Flake{StorePath: runner, Config: config}
 		return &blixardv1.VMSpec{Copies: copies, Source: &blixardv1.VMSpec_Flake{Flake: flake}}
 	}
 	before := &blixardv1.VM{Spec: spec(1, "old", 1)}
@@ -38,6 +40,36 @@ func TestPlanShowsANewSystemBesideOtherChanges(t *testing.T) {
 	} {
 		change := &rollout.Change{Before: before, Spec: next, Update: true}
 		if got := strings.Join(diffVM(&rollout.Group{Service: &rollout.Service{}}, change), ", "); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// After a rollback of one replica, a deploy changes more in that replica than in the others.
+func TestPlanShowsTheChangesOfEachReplica(t *testing.T) {
+	spec := func(image string, copies uint32) *blixardv1.VMSpec {
+		return &blixardv1.VMSpec{Copies: copies, Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: image}}}
+	}
+	group := &rollout.Group{Service: &rollout.Service{}}
+	for _, image := range []string{"web:2", "web:1", "web:2"} {
+		group.VMs = append(group.VMs, &rollout.Change{Before: &blixardv1.VM{Spec: spec(image, 1)}, Spec: spec("web:2", 2), Update: true})
+	}
+
+	got, _ := describeChanged(&rollout.Plan{}, group, tally{changed: group.VMs})
+	if want := []string{"copies 1 → 2", "web:1 → web:2"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestPlanShowsWhatChangesInAVolume(t *testing.T) {
+	for want, req := range map[string]*blixardv1.UpdateVolumeRequest{
+		"up to 2 GiB":    {Spec: &blixardv1.VolumeSpec{SizeBytes: 2 << 30}},
+		"3 copies":       {Spec: &blixardv1.VolumeSpec{Copies: 3}},
+		"backup off":     {Spec: &blixardv1.VolumeSpec{Backup: "off"}, UpdateMask: []string{"spec.backup"}},
+		"backup default": {Spec: &blixardv1.VolumeSpec{}, UpdateMask: []string{"spec.backup"}},
+		"labels":         {Labels: map[string]string{"tier": "gold"}},
+	} {
+		if got := strings.Join(describeResource(req).Differences, ", "); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

@@ -298,10 +298,11 @@ func (c converter) convertRestart() {
 	at := c.at("restart")
 	policy, count, _ := strings.Cut(c.in.Restart, ":")
 	attempts, err := strconv.ParseUint(cmp.Or(count, "0"), 10, 32)
+
+	// compose-go has merged the two keys into the first, but leaves out what is invalid.
 	if restart := c.in.Deploy.RestartPolicy; restart != nil {
 		at = c.at("deploy", "restart_policy")
-		policy = cmp.Or(restart.Condition, "any")
-		attempts = 0
+		policy = cmp.Or(restart.Condition, policy, "any")
 		if restart.MaxAttempts != nil {
 			attempts = *restart.MaxAttempts
 		}

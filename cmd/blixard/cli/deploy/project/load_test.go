@@ -204,3 +204,26 @@ logs
 		}
 	}
 }
+
+func TestComposeCombinesItsTwoRestartKeys(t *testing.T) {
+	for keys, want := range map[string]string{
+		`restart: "no", deploy: {restart_policy: {delay: 5s}}`:                       "NEVER 0",
+		`restart: "on-failure:3", deploy: {restart_policy: {condition: on-failure}}`: "ON_FAILURE 3",
+		`restart: on-failure, deploy: {restart_policy: {max_attempts: 3}}`:           "ON_FAILURE 3",
+		`restart: "on-failure:3", deploy: {restart_policy: {condition: any}}`:        "ALWAYS 0",
+		`deploy: {restart_policy: {delay: 5s}}`:                                      "ALWAYS 0",
+	} {
+		dir := writeProject(t, []txtar.File{{Name: "compose.yaml", Data: []byte("services: {job: {image: job, " + keys + "}}")}})
+		composeFiles, _ := Find(dir)
+		project, err := Load(t.Context(), Options{Files: composeFiles})
+		if err != nil {
+			t.Errorf("%s: %v", keys, err)
+			continue
+		}
+
+		spec := project.Services[0].Spec
+		if got := fmt.Sprint(spec.RestartPolicy, " ", spec.MaxRestarts); got != "RESTART_POLICY_"+want {
+			t.Errorf("%s: got %s, want %s", keys, got, want)
+		}
+	}
+}

@@ -36,6 +36,8 @@ func payload(kind nftables.SetDatatype, base expr.PayloadBase, offset uint32) fi
 	}}
 }
 
+// conntrack reads the original direction of a connection. The library encodes a direction in four bytes instead of one, so Linux
+// logs "attribute type 3 has an invalid length", and would read any direction as 0.
 func conntrack(kind nftables.SetDatatype, key expr.CtKey) field {
 	return field{kind, func(r uint32) expr.Any { return &expr.Ct{Key: key, Register: r} }}
 }

@@ -201,6 +201,9 @@ func TestLastEndNamesReasonOrExitCode(t *testing.T) {
 	if text := record.DescribeCrashLoop(vm); strings.Contains(text, "exit code") || !strings.Contains(text, "BuildFailed") {
 		t.Error(text)
 	}
+	if text := record.DescribeCrashLoop(vm); strings.Contains(text, "blixard logs") {
+		t.Errorf("a VM that has never run has no console: %s", text)
+	}
 }
 
 func TestHealthDefaultsKeepGivenValues(t *testing.T) {

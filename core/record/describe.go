@@ -30,6 +30,12 @@ func IsRefusedStart(reason vocab.VMReason) bool {
 	return slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.OriginalOn, vocab.DiskMissing, vocab.PortTaken}, reason)
 }
 
+// IsFailureBeforeBoot reports whether a VM with this reason has failed before its guest ran. Its console then doesn't show
+// the cause, and may not exist.
+func IsFailureBeforeBoot(reason vocab.VMReason) bool {
+	return IsRefusedStart(reason) || reason == vocab.BuildFailed
+}
+
 // DescribeRestart returns the failure after which a VM was restarted, or "".
 func DescribeRestart(vm *logv1.VM) string {
 	status := vm.GetStatus()
@@ -79,10 +85,15 @@ func DescribeCrashLoop(vm *logv1.VM) string {
 	if st.GetFailures() < CrashLoops || !vm.Run {
 		return ""
 	}
-	return fmt.Sprintf("the VM is in a crash loop: it has failed %d times in a row, each time within a minute, "+
+
+	message := fmt.Sprintf("the VM is in a crash loop: it has failed %d times in a row, each time within a minute, "+
 		"so the delay before each restart grows to at most 5 minutes; the last time it ended %s; "+
-		"'blixard vm get %s' shows the failure, and 'blixard logs %s' its last output",
-		st.GetFailures(), DescribeLastEnd(st), vm.Name, vm.Name)
+		"'blixard vm get %s' shows the failure",
+		st.GetFailures(), DescribeLastEnd(st), vm.Name)
+	if IsFailureBeforeBoot(vocab.ReasonOf(st)) {
+		return message
+	}
+	return message + fmt.Sprintf(", and 'blixard logs %s' its last output", vm.Name)
 }
 
 // DescribeFailedContainer returns a message with advice if a container of a running pod has failed or keeps failing, or "".

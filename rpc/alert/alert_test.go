@@ -165,3 +165,20 @@ func TestFailedPostHidesTheURL(t *testing.T) {
 	webhookClient.CloseIdleConnections()
 	wantError("connection refused")
 }
+
+func TestAlertAdvisesTheLogOnlyIfAGuestHasRun(t *testing.T) {
+	for _, test := range []struct {
+		name   string
+		status *logv1.VMStatus
+		want   bool
+	}{
+		{"crashed", &logv1.VMStatus{Attempt: 1, Reason: "Crashed"}, true},
+		{"its port is taken", &logv1.VMStatus{Attempt: 1, Reason: "PortTaken"}, false},
+		{"never placed", &logv1.VMStatus{Reason: "NoHostCan"}, false},
+	} {
+		advice := downAlert("VM", &logv1.VM{Name: "db", Status: test.status}).Advice
+		if strings.Contains(advice, "blixard logs") != test.want {
+			t.Errorf("%s: the advice is %q", test.name, advice)
+		}
+	}
+}

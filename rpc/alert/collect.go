@@ -145,12 +145,12 @@ func downAlert(noun string, vm *logv1.VM) *blixardv1.Alert {
 	if why := text.Sentence(vm.Status.GetMessage()); why != "" {
 		message += ": " + why
 	}
-	return &blixardv1.Alert{
-		Type:    vmDown,
-		Subject: "vm/" + vm.Name,
-		Message: message,
-		Advice:  fmt.Sprintf("see 'blixard vm explain %s' and 'blixard logs %s'", record.VMName(vm), vm.Name),
+
+	advice := fmt.Sprintf("see 'blixard vm explain %s'", record.VMName(vm))
+	if vm.Status.GetAttempt() > 0 && !record.IsFailureBeforeBoot(vocab.ReasonOf(vm.Status)) {
+		advice += fmt.Sprintf(" and 'blixard logs %s'", vm.Name)
 	}
+	return &blixardv1.Alert{Type: vmDown, Subject: "vm/" + vm.Name, Message: message, Advice: advice}
 }
 
 // isDown reports whether a VM does not run although its user expects that.

@@ -121,9 +121,25 @@ func (w waitedVM) hasFailedPermanently() bool {
 		return false
 	}
 
+	// Whatever the policy is, the host repeats a failed download, and restarts a VM that it has ended for lack of memory.
+	if reason := vocab.ReasonOf(w.Status); reason == vocab.BuildFailed || reason == vocab.Displaced {
+		return false
+	}
+
 	// A container also has this phase while its VM has failed, and then starts again whatever its policy is.
 	neverRestarts := w.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !bootspec.IsContainerName(w.Name)
 	return neverRestarts || record.HasFinished(w.VM)
+}
+
+// hostRetries is the advice for a VM whose guest doesn't get to run.
+const hostRetries = "the host tries again; 'blixard vm stop VMNAME' gives up"
+
+// logsOr returns the advice to read the console of a failed VM, or another one if its guest has not run.
+func (w waitedVM) logsOr(advice string) string {
+	if record.IsFailureBeforeBoot(vocab.ReasonOf(w.Status)) {
+		return advice
+	}
+	return "blixard logs NAME"
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {
@@ -155,7 +171,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case !w.isObserved() || w.Restore != nil || record.AwaitsFallbackKernel(w.VM):
 		return false, nil
 	case w.hasFailedPermanently():
-		return w.failWaitBecause("failed and will not be restarted", status.Message, "blixard logs NAME")
+		return w.failWaitBecause("failed and will not be restarted", status.Message, w.logsOr("remove the cause, and run 'blixard vm start NAME'"))
 	case w.inPhase(logv1.Phase_PHASE_STOPPED): // a short program may have ended already
 		return status.Attempt > 0 && !w.restartsAlways(), nil
 	case w.inPhase(logv1.Phase_PHASE_PAUSED):
@@ -175,7 +191,7 @@ func (w waitedVM) hasStartedUnlessRefused() (bool, *logv1.Error) {
 
 	keepsFailing := w.isObserved() && w.inPhase(logv1.Phase_PHASE_FAILED) && w.Status.Failures >= record.CrashLoops
 	if keepsFailing && record.IsRefusedStart(vocab.ReasonOf(w.Status)) {
-		return w.failWaitBecause("does not start", w.Status.Message, "the host tries again; 'blixard vm stop VMNAME' gives up")
+		return w.failWaitBecause("does not start", w.Status.Message, hostRetries)
 	}
 	return false, nil
 }
@@ -226,7 +242,7 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	}
 
 	if w.inPhase(logv1.Phase_PHASE_FAILED) && status.Failures >= record.CrashLoops {
-		return w.failWaitBecause(fmt.Sprintf("has failed %d times in a row", status.Failures), status.Message, "blixard logs NAME")
+		return w.failWaitBecause(fmt.Sprintf("has failed %d times in a row", status.Failures), status.Message, w.logsOr(hostRetries))
 	}
 	return false, nil
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/mark"
@@ -62,6 +63,8 @@ func (r *Rollout) beginRecovery(t task, seen *blixardv1.VM, err *Error) {
 	switch {
 	case hasNixBuildFailed(seen):
 		err.Next = r.adviceAfterFailure(t.Change, fmt.Sprintf("'blixard logs --build %s' shows the build log", t.Name))
+	case t.awaitsStart() && record.IsFailureBeforeBoot(vocab.ReasonOf(seen.GetStatus())):
+		err.Next = r.adviceAfterFailure(t.Change, "")
 	case t.awaitsStart():
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
 		err.Next = r.adviceAfterFailure(t.Change, r.outputAdvice(t.Change))

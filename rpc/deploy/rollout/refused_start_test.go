@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"strings"
 	"testing"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -37,5 +38,20 @@ func TestRepeatedDeployRetriesRefusedStartOfFlake(t *testing.T) {
 				t.Errorf("the deploy restarts the VM: %t, want %t", got, wantRestart)
 			}
 		})
+	}
+}
+
+func TestFailedDeployAdvisesTheLogOnlyIfAGuestHasRun(t *testing.T) {
+	for reason, want := range map[vocab.VMReason]bool{vocab.Exited: true, vocab.PortTaken: false, vocab.BuildFailed: false} {
+		cluster := newFake(t, 1)
+		plan, err := NewPlan(shop(service("worker", "worker:1")), &cluster.Cluster, Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		advice := cluster.runWithFailingVM(plan, "worker", reason).Next
+		if advice == "" || strings.Contains(advice, "blixard logs") != want {
+			t.Errorf("%s: the advice is %q", reason, advice)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -66,9 +67,11 @@ func statusNotes(vm *blixardv1.VM) []statusNote {
 	}
 
 	if isCrashLooping(vm) {
-		text := fmt.Sprintf("the VM has failed %d times in a row, the last time %s; "+
-			"the delay before each restart grows (blixard logs %s)",
-			status.GetFailureCount(), lastEnd(status), vm.GetName())
+		text := fmt.Sprintf("the VM has failed %d times in a row, the last time %s; the delay before each restart grows",
+			status.GetFailureCount(), lastEnd(status))
+		if !record.IsFailureBeforeBoot(vocab.ReasonOf(status)) {
+			text += " (blixard logs " + vm.GetName() + ")"
+		}
 		notes = append(notes, statusNote{"CrashLoop", text})
 	}
 	if last := status.GetLastFailure(); last != nil && status.GetStartCount() > last.GetStart() {

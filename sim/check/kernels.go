@@ -149,9 +149,12 @@ func isInterrupted(w *env, cmd *logv1.Command, old, vm *logv1.VM) bool {
 	isSwitchover := vm.Placement != nil && placedAt(vm) == old.Migration.GetOther().GetIncarnation().GetIndex() && !old.Migration.GetOffline()
 	hasLeftHost := placedAt(vm) != placedAt(old) && !isSwitchover
 	isHeld := vm.Placement.GetHeld() && !old.Placement.Held
+
+	// The entry of a boot may also place a waiting VM, whose start then begins after that boot.
 	host := old.Placement.NodeId
 	hasRebooted := w.before.Node(host).GetHost().GetBootId() != w.Newest.Nodes[host].GetHost().GetBootId()
-	return hasLeftHost || isHeld || hasRebooted
+	wasPlacedBefore := placedAt(old) < w.Newest.Index
+	return hasLeftHost || isHeld || (hasRebooted && wasPlacedBefore)
 }
 
 // checkWithdrawn checks that a VM has its fallback after an interruption.

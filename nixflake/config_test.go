@@ -49,7 +49,8 @@ func checkRecords(t *testing.T, cases map[string]string, describe func(*blixardv
 func TestConfigCountsTheMemoryThatTheRunnerUses(t *testing.T) {
 	checkRecords(t, map[string]string{
 		`mem = 4096; hotplugMem = 1024;`:                                  "5120",
-		`hypervisor = "cloud-hypervisor"; mem = 4096; hotplugMem = 1024;`: "2048",
+		`hypervisor = "cloud-hypervisor"; mem = 4096; hotplugMem = 1024;`: "5120",
+		`hypervisor = "cloud-hypervisor"; mem = 512; hotplugMem = 1024;`:  "2048",
 		`balloonMem = 100;`: "612",
 		`hypervisor = "cloud-hypervisor"; balloonMem = 100;`: "712",
 		`balloon = true; balloonMem = throw "removed";`:      "512",

@@ -129,8 +129,11 @@ let
       { type = "bridge"; id = "vm-b"; mac = "02:00:00:00:00:02"; bridge = "br0"; }
     ];
 
-    hotplug.module.microvm = { hypervisor = "cloud-hypervisor"; mem = 512; hotplugMem = 2048; hotpluggedMem = 1024; };
-    hotplug.facts = _: script: { "the boot memory is hotplugMem" = lib.hasInfix ",size=2048M" script; };
+    hotplug.module.microvm = { hypervisor = "cloud-hypervisor"; mem = 3072; hotplugMem = 1024; hotpluggedMem = 512; };
+    hotplug.facts = _: script: {
+      "the boot memory is mem or hotplugMem" = lib.hasInfix ",size=3072M" script || lib.hasInfix ",size=1024M" script;
+      "hotplugMem comes on top" = lib.hasInfix "hotplug_size=1024M" script;
+    };
 
     profiles.module = {
       imports = map (file: "${modules}/${file}.nix")

@@ -15,11 +15,13 @@ let
   # Until April 2025, balloonMem was memory in addition to mem. Later versions fail if it is read.
   balloon = if microvm ? balloon then 0 else microvm.balloonMem or 0;
   hotplug = microvm.hotplugMem or 0;
-  # Under cloud-hypervisor, the runner passes both also as a part of the boot memory.
+  # Under cloud-hypervisor, the runner also adds balloonMem to the boot memory. Until October 2026 it booted with
+  # hotplugMem instead of mem. No option shows that change, so the larger one counts.
+  largerMem = if hotplug > microvm.mem then hotplug else microvm.mem;
   memory =
     if hypervisor == "firecracker" then microvm.mem
     else if hypervisor != "cloud-hypervisor" then microvm.mem + balloon + hotplug
-    else if hotplug > 0 then 2 * hotplug
+    else if hotplug > 0 then largerMem + hotplug
     else microvm.mem + 2 * balloon;
 
   # The flake's own images in the VM's directory. Each host generates the first two.

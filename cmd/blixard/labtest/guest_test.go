@@ -166,7 +166,7 @@ func testReboot(m machine) {
 func testConformance(m machine) {
 	m.ensurePackage()
 	m.run(apt + "install e2fsprogs >/tmp/apt.log; cp -u /lab/executor.test /lab/cache/* /var/tmp/")
-	m.run("ln -sf /usr/bin/blixard-guest /usr/local/bin/") // the agent of a runner
+	m.run("ln -sf /usr/libexec/blixard/blixard-guest /usr/local/bin/") // the agent of a runner
 	m.timeout = time.Hour
 	m.forEachHypervisor(func(m machine, name string) {
 		// The suite prefers vmlinux, which takes seconds to hash in each scenario. Only Firecracker gains from it.

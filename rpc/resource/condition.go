@@ -182,15 +182,15 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	return w.inPhase(logv1.Phase_PHASE_RUNNING) && vocab.ReasonOf(status) != vocab.Switching, nil
 }
 
-// hasStartedUnlessRefused is hasStarted, but ends the wait if the host keeps refusing the start. The first failures
-// don't end it, because their cause may pass, or the cluster may try another host.
+// hasStartedUnlessRefused is hasStarted, but ends the wait if the host keeps refusing the start or failing to fetch
+// its files. The first failures don't end it, because their cause may pass, or the cluster may try another host.
 func (w waitedVM) hasStartedUnlessRefused() (bool, *logv1.Error) {
 	if started, err := w.hasStarted(); started || err != nil {
 		return started, err
 	}
 
 	keepsFailing := w.isObserved() && w.inPhase(logv1.Phase_PHASE_FAILED) && w.Status.Failures >= record.CrashLoops
-	if keepsFailing && record.IsRefusedStart(vocab.ReasonOf(w.Status)) {
+	if keepsFailing && record.IsFailureBeforeBoot(vocab.ReasonOf(w.Status)) {
 		return w.failWaitBecause("does not start", w.Status.Message, hostRetries)
 	}
 	return false, nil

@@ -1,7 +1,9 @@
 package cloudhv
 
 import (
+	"bufio"
 	"bytes"
+	"encoding/binary"
 	"encoding/json"
 	"io"
 	"net"
@@ -11,6 +13,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/blixard/blixard/vmm/executor/migrate"
 )
 
 // After each pass the target has the source's memory, and it gets no page that it has already.
@@ -56,6 +60,33 @@ func applyPages(t *rapid.T, memory []byte, stream *bytes.Buffer) {
 				}
 				copy(memory[address:], page)
 			}
+		}
+	}
+}
+
+// What a pass leaves out is copied while the guest is paused. But the response to its last request would let the hypervisor pause the guest.
+func TestPassOfRunningGuestCopiesAllMemory(t *testing.T) {
+	const third = 2 * pageBytes
+	for version, requests := range map[string][]memoryRange{
+		"53": {{0, 3 * third}},
+		"54": {{2 * third, third}, {third, third}, {0, third}},
+	} {
+		var stream, responses bytes.Buffer
+		for _, r := range requests {
+			_ = memoryRequest([]memoryRange{r}).writeTo(&stream)
+			stream.Write(bytes.Repeat([]byte{1}, int(r.Length)))
+		}
+		hypervisor := struct {
+			io.Reader
+			io.Writer
+		}{&stream, &responses}
+
+		pass := &transfer{cfg: migrate.Config{OnProgress: func(migrate.Progress) {}}, pages: newPageFilter(), target: bufio.NewWriter(io.Discard)}
+		if err := pass.copyRunning(hypervisor); err != nil || pass.progress.SentBytes != 3*third {
+			t.Errorf("version %s: sent %d of %d bytes: %v", version, pass.progress.SentBytes, 3*third, err)
+		}
+		if got := responses.Len() / binary.Size(header{}); got != len(requests)-1 {
+			t.Errorf("version %s: %d responses to %d requests", version, got, len(requests))
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,7 +27,7 @@ import (
 //
 //   - Nothing depends on the hypervisor's log of changed pages, which misses received packets and late reads of disks.
 //   - The hypervisor never pauses the guest itself, so it never resumes the guest either. It would pause after
-//     the response to its first memory request, which a running guest's pass does not get.
+//     the response to the last memory request, which a running guest's pass does not get.
 
 const (
 	// smallPassBytes is what a pass may send, and still be the last one of the running guest.
@@ -227,7 +228,7 @@ func (t *transfer) pauseGuest(ctx context.Context) error {
 }
 
 // sendPass lets the hypervisor begin a pass, and calls copyMemory when the memory follows.
-func (t *transfer) sendPass(ctx context.Context, copyMemory func(patientConn) error) error {
+func (t *transfer) sendPass(ctx context.Context, copyMemory func(io.ReadWriter) error) error {
 	conn, err := t.beginPass(ctx)
 	if err != nil {
 		return fmt.Errorf("cloud-hypervisor can't send the guest: %w", err)
@@ -273,7 +274,7 @@ func (t *transfer) awaitEndOfPass(ctx context.Context) error {
 }
 
 // expectRequest reads a request, which must have a given command.
-func expectRequest(source patientConn, want command) (request, error) {
+func expectRequest(source io.Reader, want command) (request, error) {
 	next, err := readRequest(source)
 	if err == nil && next.command != want {
 		return next, fmt.Errorf("cloud-hypervisor has sent the command %d instead of %d", next.command, want)
@@ -282,7 +283,7 @@ func expectRequest(source patientConn, want command) (request, error) {
 }
 
 // copyConfig confirms the requests that precede the memory. The target gets only those of the first pass.
-func (t *transfer) copyConfig(source patientConn) error {
+func (t *transfer) copyConfig(source io.ReadWriter) error {
 	start, err := expectRequest(source, commandStart)
 	if err != nil {
 		return err
@@ -314,20 +315,35 @@ func (t *transfer) copyConfig(source patientConn) error {
 	return writeOK(source)
 }
 
-// copyRunning copies the first memory request, which has all memory. It must not respond: see the top of this file.
-func (t *transfer) copyRunning(source patientConn) error {
-	memory, err := expectRequest(source, commandMemory)
-	if err != nil {
-		return err
+// copyRunning copies the memory of a running guest once. It must not respond to the last request: see the top of this file.
+//
+// Version 53 has all memory in one request. Later versions send 64 MiB at a time, from the highest address down. So in
+// both, the last request is the one with address 0.
+func (t *transfer) copyRunning(source io.ReadWriter) error {
+	for {
+		memory, err := expectRequest(source, commandMemory)
+		if err != nil {
+			return err
+		}
+		ranges, err := t.copyRanges(source, memory)
+		if err != nil {
+			return err
+		}
+
+		if slices.ContainsFunc(ranges, func(r memoryRange) bool { return r.Address == 0 }) {
+			return nil
+		}
+		if err := writeOK(source); err != nil {
+			return err
+		}
 	}
-	return t.copyRanges(source, memory)
 }
 
 // copyPaused copies the memory and the state of a paused guest.
-func (t *transfer) copyPaused(source patientConn) error {
+func (t *transfer) copyPaused(source io.ReadWriter) error {
 	next, err := expectRequest(source, commandMemory)
 	for err == nil && next.command == commandMemory {
-		if err := t.copyRanges(source, next); err != nil {
+		if _, err := t.copyRanges(source, next); err != nil {
 			return err
 		}
 		if err := writeOK(source); err != nil {
@@ -354,14 +370,15 @@ func (t *transfer) copyPaused(source patientConn) error {
 	return next.writeTo(t.target)
 }
 
-func (t *transfer) copyRanges(source patientConn, memory request) error {
+// copyRanges copies the content that follows a memory request, and returns its ranges.
+func (t *transfer) copyRanges(source io.Reader, memory request) ([]memoryRange, error) {
 	ranges, total, err := parseRanges(memory.payload)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	t.progress.RemainingBytes = uint64(total)
-	return t.pages.copyChanged(t.target, source, ranges, func(read, written uint64) {
+	return ranges, t.pages.copyChanged(t.target, source, ranges, func(read, written uint64) {
 		t.progress.RemainingBytes -= read
 		t.progress.SentBytes += written
 		t.cfg.OnProgress(t.progress)

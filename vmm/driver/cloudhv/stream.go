@@ -13,7 +13,7 @@ import (
 
 // cloud-hypervisor sends a guest as a series of requests, and waits for a response to each:
 //
-//	Start, Config, Memory (all of it), Memory (changes) ..., State, Complete or CompletePaused
+//	Start, Config, Memory (all of it) ..., Memory (changes) ..., State, Complete or CompletePaused
 //
 // The hosts use the same requests between them, without the responses and without the last request. The target host
 // answers once, at the end or after an error.

@@ -34,6 +34,8 @@ const refusalMigrating = "VM is currently migrating and can't be modified"
 const (
 	pageBytes   = 4096
 	memoryPages = 300
+	// requestBytes is the memory in one request. Since version 54, a pass has several, from the highest address down.
+	requestBytes = 100 * pageBytes
 )
 
 // frame begins a request or a response.
@@ -110,7 +112,6 @@ func (f *fake) send(socket string, wasRunning bool) error {
 	memory := f.memory // a copy
 	f.mu.Unlock()
 
-	table, _ := binary.Append(nil, binary.LittleEndian, memoryRange{Length: uint64(len(memory))})
 	if err := ask(conn, commandStart, nil, nil); err != nil {
 		return err
 	}
@@ -118,8 +119,11 @@ func (f *fake) send(socket string, wasRunning bool) error {
 		return err
 	}
 	time.Sleep(100 * time.Millisecond) // a running guest changes some pages meanwhile
-	if err := ask(conn, commandMemory, table, memory[:]); err != nil {
-		return err
+	for address := len(memory) - requestBytes; address >= 0; address -= requestBytes {
+		table, _ := binary.Append(nil, binary.LittleEndian, memoryRange{uint64(address), requestBytes})
+		if err := ask(conn, commandMemory, table, memory[address:][:requestBytes]); err != nil {
+			return err
+		}
 	}
 
 	f.mu.Lock()

@@ -124,6 +124,8 @@ let
       ];
     };
 
+    direct-volume.module.microvm.volumes = [ { image = "var.img"; mountPoint = "/var"; size = 64; direct = true; } ];
+
     uplinks.module.microvm.interfaces = [
       { type = "macvtap"; id = "vm-a"; mac = "02:00:00:00:00:01"; macvtap = { link = "eth1"; mode = "bridge"; }; }
       { type = "bridge"; id = "vm-b"; mac = "02:00:00:00:00:02"; bridge = "br0"; }

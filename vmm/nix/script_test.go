@@ -34,3 +34,20 @@ func TestOldRunnerIsRecognizedByItsScript(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAVolumeCountsAsBypassingTheCache(t *testing.T) {
+	for drive, want := range map[string]bool{
+		"id=store,format=raw,read-only=on,file=/nix/store/x,if=none,cache=none": false,
+		"id=vda,format=raw,file=a.img,if=none,cache=none,read-only=off":         true,
+		"id=vda,format=raw,file=a.img,if=none,read-only=off":                    false,
+	} {
+		script := "#!/bin/sh\nexec /nix/store/x/bin/qemu-system-x86_64 -drive '" + drive + "'\n"
+		runner := filepath.Join(t.TempDir(), "runner")
+		if err := os.CopyFS(runner, fstest.MapFS{"bin/microvm-run": {Data: []byte(script)}}); err != nil {
+			t.Fatal(err)
+		}
+		if got := BypassesCache(runner); got != want {
+			t.Errorf("%s: got %t", drive, got)
+		}
+	}
+}

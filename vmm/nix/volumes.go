@@ -3,6 +3,7 @@ package nix
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -36,5 +37,10 @@ func FormatCommand(runner, image string) (argv []string, err error) {
 	return []string{shell[1], "-ec", strings.Join(commands, "\n")}, nil
 }
 
-// BypassesCache reports whether the QEMU of a runner opens a volume with O_DIRECT.
-func BypassesCache(runner string) bool { return scriptContains(runner, ",cache=none") }
+// BypassesCache reports whether the QEMU of a runner opens a volume with O_DIRECT. The store disk, which has
+// that by default since September 2026, is not a volume.
+func BypassesCache(runner string) bool {
+	return slices.ContainsFunc(Arguments(Script(runner)), func(arg string) bool {
+		return strings.Contains(arg, ",cache=none") && !strings.HasPrefix(arg, "id=store,")
+	})
+}

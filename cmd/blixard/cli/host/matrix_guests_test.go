@@ -68,6 +68,7 @@ func TestMatrixGuests(t *testing.T) {
 	for name, want := range map[string]struct {
 		memoryMiB         uint64
 		asksForKVM        bool
+		bypassesCache     bool
 		socket            string
 		paths, hostShares []string
 		links             []string
@@ -80,6 +81,7 @@ func TestMatrixGuests(t *testing.T) {
 		"odd-firecracker": {memoryMiB: 512, socket: "control.socket", volumes: 1},
 		"no-erofs":        {memoryMiB: 512, asksForKVM: true},
 		"shared-keys":     {memoryMiB: 512, asksForKVM: true, paths: []string{"/srv/etc/ssh"}, hostShares: []string{"/srv/etc/ssh"}},
+		"direct-volume":   {memoryMiB: 512, asksForKVM: true, bypassesCache: true, volumes: 1},
 		"emulated-cpu":    {memoryMiB: 512},
 		"uplinks":         {memoryMiB: 512, asksForKVM: true, links: []string{"eth1", "br0"}},
 		"hotplug":         {memoryMiB: 4096},
@@ -115,6 +117,10 @@ func TestMatrixGuests(t *testing.T) {
 			// Placement puts QEMU on hosts without KVM, so the host must be able to override -enable-kvm.
 			if strings.Contains(guest.Script, " -enable-kvm ") != want.asksForKVM || nix.AsksForKVM(runner) != want.asksForKVM || nix.NeedsKVM(runner) {
 				t.Errorf("asks for KVM: %t, needs it: %t\n%s", nix.AsksForKVM(runner), nix.NeedsKVM(runner), guest.Script)
+			}
+			// A VM with copies can't move live if that is true.
+			if nix.BypassesCache(runner) != want.bypassesCache {
+				t.Errorf("bypasses the cache: %t\n%s", !want.bypassesCache, guest.Script)
 			}
 			if args := nix.KernelArgs(runner); guest.Config.Hypervisor == "qemu" && !strings.Contains(args, " init=") {
 				t.Errorf("the kernel arguments are %q", args)

@@ -53,7 +53,7 @@ var Table = withCapabilitySets([]Kind{
 		Name:       "cloud-hypervisor",
 		Program:    "cloud-hypervisor",
 		MaxVCPUs:   256,
-		Met:        "53.0 with nested KVM",
+		Met:        "53.0 and 55.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
 			volumes: Yes, shares: Yes, networks: Yes, balloon: Yes, devices: Yes,
@@ -80,7 +80,7 @@ var Table = withCapabilitySets([]Kind{
 		Name:       "Firecracker",
 		Program:    "firecracker",
 		MaxVCPUs:   32,
-		Met:        "1.16.1 with nested KVM, with and without its jailer",
+		Met:        "1.16.1 and 1.19.0 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
 			volumes: Yes, networks: Yes, balloon: Yes, agent: Yes, console: Yes, copies: Yes,

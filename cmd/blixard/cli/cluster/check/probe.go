@@ -161,7 +161,7 @@ func (p *probe) move(ctx context.Context, targets []string, offline bool) outcom
 		return skip(noSecondHost)
 	}
 	if !offline && p.offer.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
-		return skip("only QEMU moves a running VM")
+		return skip("this check moves a running VM only under QEMU")
 	}
 
 	hasCopy := func(host string) bool { return slices.Contains(p.vm.Status.GetCopyNodes(), host) }

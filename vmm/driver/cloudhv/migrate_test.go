@@ -184,6 +184,15 @@ func TestTargetOpensOnlyItsOwnFiles(t *testing.T) {
 	}
 }
 
+// A hostile source could put millions of strings below one long name.
+func TestPathsOfStringsStayShort(t *testing.T) {
+	long := strings.Repeat("x", 10_000)
+	paths := findStrings("serial", map[string]any{long: map[string]any{"file": "/etc/motd"}})
+	if len(paths) != 1 || len(paths[0]) > 1000 {
+		t.Errorf("got %d paths with %d bytes", len(paths), len(strings.Join(paths, "")))
+	}
+}
+
 // BenchmarkPass measures what the pause of an idle guest mostly consists of: a pass through a socket, without changes.
 func BenchmarkPass(b *testing.B) {
 	memory := bytes.Repeat([]byte("used"), 256<<20/4)

@@ -243,7 +243,9 @@ func findStrings(path string, value any) (paths []string) {
 		}
 	case map[string]any:
 		for _, name := range slices.Sorted(maps.Keys(value)) {
-			paths = append(paths, findStrings(path+"."+name, value[name])...)
+			// Each string has a copy of its path, so a long one could exhaust the memory. No known path is cut.
+			child := fmt.Sprintf("%.60s.%.60s", path, name)
+			paths = append(paths, findStrings(child, value[name])...)
 		}
 	}
 	return paths

@@ -36,7 +36,7 @@ func (m *Machine) hasOwnDisk(a *logv1.Assignment) bool {
 	})
 }
 
-// findMissingDisks returns the uids of the own disks with one copy that a start needs, and that have vanished.
+// findMissingDisks returns the uids of the own disks with one copy that a start needs, and that have vanished or shrunk.
 func (d *Daemon) findMissingDisks(a *logv1.Assignment) (missing []string) {
 	m := d.Machine
 	for _, c := range a.GetVolumes() {
@@ -46,12 +46,24 @@ func (d *Daemon) findMissingDisks(a *logv1.Assignment) (missing []string) {
 		}
 
 		m.disturbOwnDisk(o)
-		if m.Volumes[o.Uid] == nil && d.hasExisted(o) {
+		switch file := m.Volumes[o.Uid]; {
+		case file == nil && d.hasExisted(o):
 			missing = append(missing, o.Uid)
 			d.volumeErrors[o.Uid] = errVanished
+		case file != nil && file.hasShrunk():
+			missing = append(missing, o.Uid)
 		}
 	}
 	return missing
+}
+
+// hasShrunk reports whether a file that has been a copy of a replicated volume is smaller than its label says.
+func (v *Volume) hasShrunk() bool {
+	if v.Blocks == nil {
+		return false
+	}
+	fault, _ := v.Blocks.Fault()
+	return fault == logv1.FileFault_FILE_FAULT_SHRUNK
 }
 
 // disturbOwnDisk lets the file of a disk vanish before a start. An earlier file may return, even after its user has given it up.

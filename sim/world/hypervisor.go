@@ -498,7 +498,7 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	}
 }
 
-// failForMissingDisks fails a Start before its attempt is recorded, and returns true, if an own disk has vanished.
+// failForMissingDisks fails a Start before its attempt is recorded, and returns true, if an own disk is missing.
 func (d *Daemon) failForMissingDisks(a vmm.Action, dir *Dir) bool {
 	d.missing = d.findMissingDisks(a.Assignment)
 	if len(d.missing) == 0 {

@@ -144,6 +144,9 @@ func TestShrunkCopyStaysLostWhenItsReplicationEnds(t *testing.T) {
 
 	resize(t, s.DiskPath(replicated.Uid), 1<<20)
 	s.wantShrunk(ownVolume(rawFormat, 9), 1<<20)
+	if err := s.CheckNotLost(ownVolume(rawFormat, 9)); !errors.Is(err, ErrShrunk) {
+		t.Errorf("a start would not report the disk as missing: %v", err)
+	}
 }
 
 func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"net"
 	"regexp"
 	"strings"
 	"testing"
@@ -130,6 +131,25 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 	c.Fails(failure.ExitError, []string{"grafana.service", "was rolled back"}, "deploy", "-y", flake("degraded", "mem = 128;")) // it may be meant as a repair
 	if r := c.Run("vm", "rollback", "a", "--now"); r.code != 0 || !strings.Contains(r.err, "still fail: grafana.service") {
 		t.Errorf("the rollback ends with %s", r)
+	}
+}
+
+// After the rollback, a command that gives up on the VM would end its working version.
+func TestRefusedDeployDoesNotAdviseToEndTheEarlierVersion(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	c.Must("deploy", "-y", c.projectFlake(guestLine("a", "booted", ""), sleepingLines...))
+
+	otherProgram := orPanic(new(net.ListenConfig).Listen(t.Context(), "tcp4", "127.0.0.1:0"))
+	defer otherProgram.Close()
+	ports := fmt.Sprintf(`forwardPorts = [ { from = "host"; proto = "tcp"; host = { address = "127.0.0.1"; port = %d; }; guest.port = 80; } ];`,
+		otherProgram.Addr().(*net.TCPAddr).Port)
+
+	want := []string{"is in use by", "a was rolled back to its previous spec", "deploy again"}
+	r := c.Fails(failure.ExitError, want, "deploy", "-y", c.projectFlake(guestLine("a", "booted", ports), sleepingLines...))
+	if strings.Contains(r.err, "blixard vm stop") {
+		t.Errorf("the advice would stop the earlier version: %v", r)
 	}
 }
 

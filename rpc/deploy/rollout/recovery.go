@@ -60,10 +60,10 @@ func (r *Rollout) beginRecovery(t task, seen *blixardv1.VM, err *Error) {
 	r.failed = t.Change
 
 	s := &schedule{}
-	switch {
+	switch reason := vocab.ReasonOf(seen.GetStatus()); {
 	case hasNixBuildFailed(seen):
 		err.Next = r.adviceAfterFailure(t.Change, fmt.Sprintf("'blixard logs --build %s' shows the build log", t.Name))
-	case t.awaitsStart() && record.IsFailureBeforeBoot(vocab.ReasonOf(seen.GetStatus())):
+	case reason == vocab.NoHostCan, t.awaitsStart() && record.IsFailureBeforeBoot(reason):
 		err.Next = r.adviceAfterFailure(t.Change, "")
 	case t.awaitsStart():
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})

@@ -42,7 +42,12 @@ func TestRepeatedDeployRetriesRefusedStartOfFlake(t *testing.T) {
 }
 
 func TestFailedDeployAdvisesTheLogOnlyIfAGuestHasRun(t *testing.T) {
-	for reason, want := range map[vocab.VMReason]bool{vocab.Exited: true, vocab.PortTaken: false, vocab.BuildFailed: false} {
+	for reason, want := range map[vocab.VMReason]bool{
+		vocab.Exited:      true,
+		vocab.PortTaken:   false,
+		vocab.BuildFailed: false,
+		vocab.NoHostCan:   false,
+	} {
 		cluster := newFake(t, 1)
 		plan, err := NewPlan(shop(service("worker", "worker:1")), &cluster.Cluster, Options{})
 		if err != nil {

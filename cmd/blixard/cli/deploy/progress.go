@@ -106,6 +106,10 @@ func explainUnfinished(cli *cmdclient.Client, unfinished *deploy.UnfinishedError
 	}
 }
 
+// commandForFailedVM matches the advice of a wait that assumes that the VM still has its failed version. By the end of
+// a deploy, the recovery may have deleted the VM, or brought back a version that works.
+var commandForFailedVM = regexp.MustCompile(`blixard (logs|vm (start|stop|delete))\b`)
+
 // explainFailure returns the failure of a rollout that has failed.
 func explainFailure(run *rollout.Rollout) *failure.Failure {
 	f := &failure.Failure{
@@ -124,7 +128,7 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 	case why == "":
 		what = cause.What
 		why = cause.Why
-	case cause.Next != "" && !strings.Contains(cause.Next, "blixard logs"):
+	case cause.Next != "" && !commandForFailedVM.MatchString(cause.Next):
 		f.Next = cause.Next // the remedy is on the host, and not in the source
 	}
 	f.What = what

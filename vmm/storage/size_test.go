@@ -143,10 +143,13 @@ func TestShrunkCopyStaysLostWhenItsReplicationEnds(t *testing.T) {
 	mustSucceed(t, blockserver.UpdateLabel(vfs.OS, s.dirOf(replicated.Uid), beginSession))
 
 	resize(t, s.DiskPath(replicated.Uid), 1<<20)
-	s.wantShrunk(ownVolume(rawFormat, 9), 1<<20)
-	if err := s.CheckNotLost(ownVolume(rawFormat, 9)); !errors.Is(err, ErrShrunk) {
+
+	// The assignment of a VM may arrive before the list of volumes, while the label is still that of a copy.
+	sole := ownVolume(rawFormat, 9)
+	if err := s.CheckNotLost(sole); !errors.Is(err, ErrShrunk) {
 		t.Errorf("a start would not report the disk as missing: %v", err)
 	}
+	s.wantShrunk(sole, 1<<20)
 }
 
 func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {

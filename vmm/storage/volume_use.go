@@ -67,6 +67,9 @@ func (v *Volumes) CheckNotLost(assigned *logv1.DesiredVolume) error {
 	if v.Has(desired.Uid) {
 		_, err = v.inspect(desired.Uid)
 	}
+	if err == nil { // inspect leaves the size to the block servers, until the label shows the end of the replication
+		err = v.CheckSize(desired.Uid)
+	}
 	isLost := errors.Is(err, ErrMissing) || errors.Is(err, ErrShrunk)
 	if !isLost {
 		return nil // Acquire returns the other errors

@@ -144,7 +144,7 @@ func TestFailedImportReturnsToTheShares(t *testing.T) {
 
 	// Only the copy finds this fault.
 	c.put("microvms/data/var/lost+found", "")
-	c.Fails(failure.ExitError, []string{"lost+found", "runs with its shares as before"}, "vm", "unshare", "db")
+	c.Fails(failure.ExitError, []string{"lost+found", "runs with its shares as before", "repeat the command"}, "vm", "unshare", "db")
 	orPanic(0, os.Remove(c.root+"/microvms/data/var/lost+found"))
 
 	// The daemon ends during the next attempt, which no client waits for.

@@ -64,7 +64,7 @@ func (r *Rollout) beginRecovery(t task, seen *blixardv1.VM, err *Error) {
 	case hasNixBuildFailed(seen):
 		err.Next = r.adviceAfterFailure(t.Change, fmt.Sprintf("'blixard logs --build %s' shows the build log", t.Name))
 	case reason == vocab.NoHostCan, t.awaitsStart() && record.IsFailureBeforeBoot(reason):
-		err.Next = r.adviceAfterFailure(t.Change, "")
+		err.Next = "remove the cause, on the host or in the project's files, and deploy again" + r.skipAdvice(t.Change)
 	case t.awaitsStart():
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
 		err.Next = r.adviceAfterFailure(t.Change, r.outputAdvice(t.Change))
@@ -128,10 +128,15 @@ func (r *Rollout) adviceAfterFailure(c *Change, logAdvice string) string {
 	if logAdvice != "" {
 		advice += "; " + logAdvice
 	}
-	if len(r.plan.Groups) > 1 && !c.IsContainer() {
-		advice += fmt.Sprintf("; --skip %s deploys the others", c.group.Name)
+	return advice + r.skipAdvice(c)
+}
+
+// skipAdvice returns the end of an advice that leaves out the service of a VM, or "" if no deploy can do that.
+func (r *Rollout) skipAdvice(c *Change) string {
+	if len(r.plan.Groups) <= 1 || c.IsContainer() {
+		return ""
 	}
-	return advice
+	return fmt.Sprintf("; --skip %s deploys the others", c.group.Name)
 }
 
 // recoveryRank orders the VMs of a recovery. The failed VM serves no client, so it returns before any other stops.

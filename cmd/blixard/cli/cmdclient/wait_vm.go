@@ -3,6 +3,7 @@ package cmdclient
 import (
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -301,6 +302,17 @@ func SplitWaitFailure(detail *blixardv1.Error) (what, why string) {
 		return detail.GetMessage(), ""
 	}
 	return args[0], args[1]
+}
+
+// commandForFailedVersion matches advice that assumes that a VM still has the version for which a wait has failed.
+var commandForFailedVersion = regexp.MustCompile(`blixard (logs|vm (start|stop|delete|rollback))\b`)
+
+// AdviceAfterRollback returns the advice of a failed wait, or "" if it could hit the version that a rollback has brought back.
+func AdviceAfterRollback(wait *failure.Failure) string {
+	if commandForFailedVersion.MatchString(wait.Next) {
+		return ""
+	}
+	return wait.Next
 }
 
 // hasFailedSince reports whether a VM or its build is failing, or a migration since a revision has failed.

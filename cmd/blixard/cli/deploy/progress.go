@@ -106,10 +106,6 @@ func explainUnfinished(cli *cmdclient.Client, unfinished *deploy.UnfinishedError
 	}
 }
 
-// commandForFailedVM matches the advice of a wait that assumes that the VM still has its failed version. By the end of
-// a deploy, the recovery may have deleted the VM, or brought back a version that works.
-var commandForFailedVM = regexp.MustCompile(`blixard (logs|vm (start|stop|delete))\b`)
-
 // explainFailure returns the failure of a rollout that has failed.
 func explainFailure(run *rollout.Rollout) *failure.Failure {
 	f := &failure.Failure{
@@ -124,16 +120,15 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 
 	cause := failure.AsFailure(run.Failure.Cause)
 	what, why := cmdclient.SplitWaitFailure(client.ErrorDetail(run.Failure.Cause))
-	switch {
-	case why == "":
+	if why == "" {
 		what = cause.What
 		why = cause.Why
-	case cause.Next != "" && !commandForFailedVM.MatchString(cause.Next):
-		f.Next = cause.Next // the remedy is on the host, and not in the source
+		f.Next = cmp.Or(f.Next, cause.Next)
+	} else { // a remedy of the wait is on the host, and not in the source
+		f.Next = cmp.Or(cmdclient.AdviceAfterRollback(cause), f.Next, "remove the cause, and deploy again")
 	}
 	f.What = what
 	f.Why = output.ElideLines(why, causeLines)
-	f.Next = cmp.Or(f.Next, cause.Next)
 	if cause.Code == failure.ExitTimeout || cause.Code == failure.ExitDenied {
 		f.Code = cause.Code
 	}

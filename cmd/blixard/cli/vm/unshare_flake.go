@@ -134,10 +134,16 @@ func (c *unshareCmd) importPaths(cli *cmdclient.Client, vm *blixardv1.VM, paths 
 	}
 
 	err = awaitImport(cli, updated)
-	if err != nil && len(vm.Status.GetImporting()) == 0 {
-		undoFailedImport(cli, updated, vm.Generation, imports)
+	if err == nil || len(vm.Status.GetImporting()) > 0 {
+		return err
 	}
-	return err
+	if isUndone := undoFailedImport(cli, updated, vm.Generation, imports); !isUndone {
+		return err
+	}
+
+	f := failure.AsFailure(err)
+	f.Next = cmp.Or(cmdclient.AdviceAfterRollback(f), "remove the cause, and repeat the command")
+	return f
 }
 
 // checkHasNoReplicas refuses a VM whose service has others, because a deploy gives them all one system.
@@ -268,18 +274,18 @@ func awaitImport(cli *cmdclient.Client, vm *blixardv1.VM) (err error) {
 }
 
 // undoFailedImport returns a VM to a generation with its shares, if the host has failed to build or to copy. The cluster
-// refuses that once the copy is complete.
-func undoFailedImport(cli *cmdclient.Client, updated *blixardv1.VM, generation uint32, imports []draft.Import) {
+// refuses that once the copy is complete. The result reports whether the VM has that generation again.
+func undoFailedImport(cli *cmdclient.Client, updated *blixardv1.VM, generation uint32, imports []draft.Import) bool {
 	now, err := cli.GetVM(updated.Name)
 	if err == nil && len(now.Status.GetImporting()) == 0 {
 		if now.Generation == updated.Generation { // otherwise another user has changed the VM
 			adviseReturn(cli, now.Name, imports)
 		}
-		return
+		return false
 	}
 	if err != nil || !hasImportFailed(now) {
 		fmt.Fprintf(cli.Err, "The host continues. 'blixard vm unshare %s' waits for an unfinished import, and 'blixard vm rollback %[1]s' ends it.\n", updated.Name)
-		return
+		return false
 	}
 
 	back, err := cli.API.VM.RollbackVM(cli.Context(), &blixardv1.RollbackVMRequest{
@@ -289,14 +295,16 @@ func undoFailedImport(cli *cmdclient.Client, updated *blixardv1.VM, generation u
 		Generation: generation,
 		Restart:    !isRunning(now),
 	})
-	if err == nil {
+	isRolledBack := err == nil
+	if isRolledBack {
 		_, err = cli.AwaitVM("rollback", back, cmdclient.VMStarted)
 	}
 	if err != nil {
 		fmt.Fprintf(cli.Err, "%s has not returned to its shares: %s\n", updated.Name, failure.AsFailure(err).What)
-		return
+	} else {
+		fmt.Fprintf(cli.Err, "The import has failed, so %s runs with its shares as before.\n", updated.Name)
 	}
-	fmt.Fprintf(cli.Err, "The import has failed, so %s runs with its shares as before.\n", updated.Name)
+	return isRolledBack
 }
 
 // adviseReturn prints how a VM gets its shares back after a complete import.

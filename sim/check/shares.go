@@ -25,7 +25,7 @@ type sharesChecker struct {
 	declared    map[uint64][]string // by node: the shared paths that it has reported last
 	seeks       map[string]bool     // by uid: the VM has lost the machine with its directories, and has not run since
 	// startedWith has, by uid and directory, the machine on which a VM has first started with a directory of its present spec.
-	startedWith map[string]map[string]*world.Machine
+	startedWith map[string]map[string]shareHost
 }
 
 // shareHost is a machine, with the id that it had when a VM used it. A machine that joins again gets another id.
@@ -35,6 +35,12 @@ type shareHost struct {
 }
 
 func shareHostOf(w *env, id uint64) shareHost { return shareHost{machine: w.ByID(id), id: id} }
+
+// isSame reports whether two hosts have the same directories: they are one node, or one machine under two ids.
+// The recorded ids decide for a clone that has replaced its original, because the wiped original has no id any more.
+func (h shareHost) isSame(other shareHost) bool {
+	return h.id == other.id || h.machine.ID == other.machine.ID
+}
 
 // KeepsShares is the promise about the data in shared directories.
 const KeepsShares = "a VM stays with the data of its shares"
@@ -58,8 +64,8 @@ func (ck *sharesChecker) subscribe(w *env) {
 
 func (ck *sharesChecker) onShareCreated(w *env, e world.ShareCreated) {
 	w.checks["shares"]++
-	if first := ck.startedWith[e.UID][e.Path]; first != nil && first.ID != e.Machine.ID {
-		w.FailRun(CreatesNoUsedShare, "%s creates %s for %s, which has used that directory on %s", e.Machine.Name, e.Path, e.UID, first.Name)
+	if first, isUsed := ck.startedWith[e.UID][e.Path]; isUsed && !first.isSame(shareHost{machine: e.Machine, id: e.Machine.ID}) {
+		w.FailRun(CreatesNoUsedShare, "%s creates %s for %s, which has used that directory on %s", e.Machine.Name, e.Path, e.UID, first.machine.Name)
 	}
 }
 
@@ -73,23 +79,24 @@ func (ck *sharesChecker) recordStart(w *env, g *world.Guest) {
 
 		delete(ck.seeks, vm.Uid)
 		if ck.startedWith[vm.Uid] == nil {
-			ck.startedWith[vm.Uid] = map[string]*world.Machine{}
+			ck.startedWith[vm.Uid] = map[string]shareHost{}
 		}
+		present := shareHost{machine: g.Machine, id: g.Machine.ID}
 		for _, dir := range sharedDirectories(vm) {
-			if ck.startedWith[vm.Uid][dir] == nil {
-				ck.startedWith[vm.Uid][dir] = g.Machine
+			if _, isUsed := ck.startedWith[vm.Uid][dir]; !isUsed {
+				ck.startedWith[vm.Uid][dir] = present
 			}
-			checkCannotCreate(w, vm, dir, ck.startedWith[vm.Uid][dir], g.Machine)
+			checkCannotCreate(w, vm, dir, ck.startedWith[vm.Uid][dir], present)
 		}
 	}
 }
 
 // checkCannotCreate checks that a VM's record forbids its present machine to create a directory from its first one.
 // A shared path is no protection, because the machine may withdraw it before the next start. Few seeds have that order.
-func checkCannotCreate(w *env, vm *logv1.VM, dir string, first, present *world.Machine) {
-	if first.ID != present.ID && !slices.Contains(vm.ExistingPaths, dir) {
+func checkCannotCreate(w *env, vm *logv1.VM, dir string, first, present shareHost) {
+	if !first.isSame(present) && !slices.Contains(vm.ExistingPaths, dir) {
 		w.FailRun(CreatesNoUsedShare, "%s has used %s on %s, and starts on %s without that among its existing paths",
-			vm.Name, dir, first.Name, present.Name)
+			vm.Name, dir, first.machine.Name, present.machine.Name)
 	}
 }
 
@@ -139,7 +146,7 @@ func (ck *sharesChecker) loadState(w *env, state *cluster.State) {
 	ck.takesOverOn = map[string]uint64{}
 	ck.declared = map[uint64][]string{}
 	ck.seeks = map[string]bool{}
-	ck.startedWith = map[string]map[string]*world.Machine{}
+	ck.startedWith = map[string]map[string]shareHost{}
 	for node := range state.Nodes {
 		ck.recordDeclaration(node)
 	}
@@ -174,7 +181,7 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 		checkAddedPaths(w, change, accepted)
 
 		vm := change.New
-		isDropped := func(dir string, _ *world.Machine) bool { return !slices.Contains(sharedDirectories(vm), dir) }
+		isDropped := func(dir string, _ shareHost) bool { return !slices.Contains(sharedDirectories(vm), dir) }
 		maps.DeleteFunc(ck.startedWith[change.Old.GetUid()], isDropped)
 		if len(sharedDirectories(vm)) == 0 {
 			delete(ck.usedOn, change.Old.GetUid())
@@ -214,7 +221,7 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 		from := ck.usedOn[vm.Uid]
 		to := shareHostOf(w, vm.Placement.NodeId)
 		ck.usedOn[vm.Uid] = to
-		if from.machine == nil || to.machine == nil || from.machine.ID == to.machine.ID {
+		if from.machine == nil || to.machine == nil || from.isSame(to) {
 			continue
 		}
 		if !declaresShares(ck.declared[from.id], vm) || !declaresShares(ck.declared[to.id], vm) {

@@ -33,12 +33,13 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	c.PowerOn()
 }
 
-// cloneFilesTo replaces the volumes and the VM directories of a clone. The clone gets no processes.
+// cloneFilesTo replaces the volumes, the shares and the VM directories of a clone. The clone gets no processes.
 func (m *Machine) cloneFilesTo(clone *Machine) {
 	clone.Dirs = &sorted.Map[string, *Dir]{}
 	Emit(m.w, MachineCloned{clone})
 
 	m.cloneStoreTo(clone)
+	clone.directories = slices.Clone(m.directories)
 	clone.Volumes = maps.Clone(m.Volumes)
 	// any order: each alike
 	for uid, volume := range clone.Volumes {

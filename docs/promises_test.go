@@ -16,7 +16,7 @@ func TestEachPromiseHasAnExistingGuard(t *testing.T) {
 	checkers := splitNames(strings.Join(list, ","))
 	tests := listTests(t)
 	var used []string
-	for _, row := range findInFile(t, "spec/promises.md", `(?m)^\|(.*)`) {
+	for _, row := range findInFile(t, "dev/guards.md", `(?m)^\|(.*)`) {
 		if row == " promise | checkers | tests |" || row == "---|---|---|" {
 			continue
 		}
@@ -35,7 +35,7 @@ func TestEachPromiseHasAnExistingGuard(t *testing.T) {
 	}
 	for _, name := range checkers {
 		if !slices.Contains(used, name) {
-			t.Errorf("docs/spec/promises.md has no row for the checker %s", name)
+			t.Errorf("docs/dev/guards.md has no row for the checker %s", name)
 		}
 	}
 }

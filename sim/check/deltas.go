@@ -17,7 +17,7 @@ const (
 )
 
 // deltasChecker compares what is kept up to date by changes with a fresh computation:
-//   - "A restart changes no answer" (docs/spec/promises.md), so the indexes of a state equal those of a loaded one.
+//   - "A restart changes no answer" (docs/dev/guards.md), so the indexes of a state equal those of a loaded one.
 //   - A host gets only the assignments after its revision, so no assignment changes without a new revision. The same
 //     holds for its lists of volumes, runners and snapshots.
 type deltasChecker struct {

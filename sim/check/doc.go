@@ -1,5 +1,5 @@
 // Package check compares a simulated run with Blixard's guarantees. sim/README.md lists the checkers,
-// and docs/spec/promises.md the promises that each of them guards.
+// and docs/dev/guards.md the promises that each of them guards.
 //
 // Each checker has a file with its name, except "drills" (package drill). Most checkers subscribe to events of the
 // world, and fail the run at the first event that breaks a promise:

@@ -18,6 +18,9 @@
 // cgroups, and can change its kernel. A container of a pod has namespaces for all these. Unless it is privileged, it is
 // also confined as by Docker: see docs/spec/pods.md.
 //
+// The seccomp profile can't filter socketcall of i386, by which a confined program can open a vsock. That is harmless, because
+// the agent accepts only connections from the host, and the host only those with [Config.Token], which no container can read.
+//
 // A container controls each path in its root directory and its volumes, so the agent never follows such a path from its own
 // root. It uses a thread whose root is that of the container or the volume: see inThread.
 package container

@@ -2,7 +2,7 @@
 //
 // That needs no agent, and works for a stopped VM too. But a guest can write anything to its disk, so the package reads
 // only the partition table, the superblocks and the group descriptors. It follows no directory or inode, checks each
-// number before it uses it, and reads an amount that depends only on the size of the disk.
+// number before it uses it, and reads at most 64 KiB plus 1/65,536 of each partition, besides its superblocks.
 //
 // A mounted file system updates the counters in its superblock only rarely, so the free space is the sum of the group
 // descriptors. The journal is not read: a change is visible when the guest has written it back, usually within a minute.

@@ -3,6 +3,9 @@
 // The layout of a file system lasts as long as its data, and the volume may move to any host. So the layout depends
 // on the size, and not on the host's mke2fs.conf. mke2fs chooses the size of the journal, the UUID and the hash seed.
 //
+// The journal keeps its size when the volume grows, which matters only for the smallest one. On a loop device, creating
+// 30,000 empty files took 31 flushes with a journal of 4 MiB, 5 with 16 MiB, and 2 with 32 or 128 MiB.
+//
 // The host formats only a file that no guest has seen. It never mounts or checks a file system that a guest has had:
 // package summary reads its counters, and e2fsck runs in a VM, from CheckerFiles.
 package ext4

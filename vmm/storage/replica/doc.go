@@ -81,6 +81,12 @@
 // A scrub finds the remaining differences. Two copies can't vote, so it overwrites nothing until a user has chosen a
 // version (scrub.go). A block that can't be read needs no choice, and comes from another copy (fetch.go).
 //
+// # The cost of a catch-up
+//
+// A catch-up and a comparison need one round trip for each hole of up to 1 GiB that both copies have, and a comparison
+// needs one for each MiB of data. A range that the guest has discarded while the mirror was out of sync is sent in
+// pieces of 64 MiB.
+//
 // # Scattered writes
 //
 // The first write to a region waits for a sync of the label. With regions of a fixed size, random writes to a large

@@ -3,6 +3,7 @@
 { nixpkgs, microvm, agenix, sops-nix, modules, name }:
 let
   lib = import "${nixpkgs}/lib";
+  hasScriptedInitrd = builtins.pathExists "${nixpkgs}/nixos/modules/system/boot/stage-1-init.sh";
   storeShare = { source = "/nix/store"; mountPoint = "/nix/.ro-store"; tag = "store"; proto = "virtiofs"; };
   tap = { type = "tap"; id = "vm-demo"; mac = "02:00:00:00:00:01"; };
   forced = { microvm.volumes = lib.mkForce [ { image = "var.img"; mountPoint = "/var"; size = 64; } ]; microvm.preStart = lib.mkForce ""; };
@@ -33,8 +34,14 @@ let
       };
     shared-keys.facts = config: _: { "sshd keeps the key in its share" = ! hasOurKey config; };
 
-    emulated-cpu.module = { microvm.cpu = "max"; microvm.optimize.enable = false; boot.initrd.systemd.enable = false; };
-    emulated-cpu.facts = config: _: { "the scripted initrd does not require the key" = ! config.fileSystems."/.host-key".neededForBoot; };
+    emulated-cpu.module = {
+      imports = lib.optional hasScriptedInitrd { boot.initrd.systemd.enable = false; };
+      microvm = { cpu = "max"; optimize.enable = false; };
+    };
+    emulated-cpu.facts = config: _: {
+      "only the initrd with systemd requires the key" = config.fileSystems."/.host-key".neededForBoot != hasScriptedInitrd;
+      "the scripted initrd reports a failure" = hasScriptedInitrd -> lib.hasInfix "blixard-boot: failed" config.boot.initrd.preFailCommands;
+    };
 
     own-arguments.module.microvm = {
       extraArgsScript = "echo -name own";

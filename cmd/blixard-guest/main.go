@@ -4,7 +4,7 @@
 // and serves the agent's port (package vmm/guest/agent) in both:
 //   - In a VM with a container image, it is process 1, mounts the image and runs its program. In a pod,
 //     it does so for each container.
-//   - Under the name blixard-agent, it is a service of another system, such as NixOS.
+//   - Under the name blixard-agent, it is a service of another system, such as NixOS (service.go).
 //
 // As process 1 without an image, it prints "blixard-guest: up" and powers off. A host boots it in this
 // way to test a kernel. In a template, it waits for its configuration instead (template.go).
@@ -19,10 +19,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"time"
 
 	"github.com/blixard/blixard/vmm/guest/abi"
-	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/guest/modprobe"
@@ -39,6 +37,11 @@ func init() { runtime.LockOSThread() }
 func main() {
 	name := filepath.Base(os.Args[0])
 	switch {
+	case name == pid1.ServiceName && len(os.Args) == 2 && os.Args[1] == "restore-secrets":
+		if err := restoreServiceSecrets(); err != nil {
+			fmt.Fprintf(os.Stderr, "%s: %v\n", name, err)
+			os.Exit(1)
+		}
 	case name == pid1.ServiceName:
 		runService()
 		os.Exit(1)
@@ -93,30 +96,4 @@ func runFirstProcess() {
 	default:
 		out.Printf("error: %v", err)
 	}
-}
-
-// runService serves the agent's port in a system with an init of its own.
-func runService() {
-	cmdline, _ := os.ReadFile("/proc/cmdline")
-	params, _ := boot.Parse(string(cmdline)) // the system may use other forms of ip=
-	go reclaim.Run()
-
-	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, params, &agent.Server{
-		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
-		Freezer:  pid1.FileSystems{},
-		Secrets:  writeServiceSecrets,
-		Restored: func(r agent.Restored) (time.Duration, error) {
-			r.Name = "" // the system's configuration sets the host name
-			return pid1.RefreshAfterRestore(r)
-		},
-	})
-}
-
-// writeServiceSecrets writes the secrets, and then the file for which blixard-secrets.service waits:
-// see nixflake/modules/core/boot-units.nix.
-func writeServiceSecrets(list []agent.Secret) error {
-	if err := agent.WriteSecrets(list); err != nil {
-		return err
-	}
-	return os.WriteFile("/run/blixard-secrets-ready", nil, 0o644)
 }

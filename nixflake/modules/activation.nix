@@ -26,5 +26,6 @@ else {
   initrd = digest config.microvm.initrdPath;
   kernel_parameters = digest (filter (parameter: match "(init|regInfo)=.*" parameter == null) config.microvm.kernelParams);
   machine = digest machine;
-  inhibitors = digest config.system.switch.inhibitors or { };
+  # A guest keeps the agent of its boot, so a system that calls a new command of the agent needs a reboot.
+  inhibitors = digest (import ./core/read-option.nix config "system.switch.inhibitors" { } // { blixard-agent = [ "restore-secrets" ]; });
 }

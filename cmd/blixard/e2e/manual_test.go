@@ -68,7 +68,7 @@ func (r *pageRun) read() string { return string(orPanic(os.ReadFile(r.path))) }
 // startLab starts the network and its services. The script manual/lab creates the machines on demand.
 func (r *pageRun) startLab() {
 	cache := filepath.Dir(cachedFile(r, "machine"))
-	if strings.Contains(r.read(), "$CACHE/nix-matrix") && !fileExists(cache+"/nix-matrix/nixpkgs.store-path") {
+	if strings.Contains(r.read(), "$CACHE/nix-matrix") && !fileExists(cache+"/nix-matrix/with-nixos-stable/nixpkgs.store-path") {
 		r.Skip("the page needs nixpkgs: 'scripts/nix-matrix --prepare' sets it up")
 	}
 	r.lab = orPanic(os.MkdirTemp("", "blixard-lab-"))

@@ -47,6 +47,12 @@ func (m manual) navigation() (string, error) {
 			add(indent+"  ", m.entries(page, strings.TrimSuffix(page, ".md")))
 		}
 	}
+	for _, page := range m.entries(indexPage, ".") {
+		if !listed[page] {
+			listed[page] = true
+			fmt.Fprintf(&summary, "[%s](%s)\n", m.title(page), page)
+		}
+	}
 	for _, section := range sections {
 		fmt.Fprintf(&summary, "\n# %s\n\n", section.title)
 		index := path.Join(section.dir, indexPage)

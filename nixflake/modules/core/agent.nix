@@ -19,7 +19,7 @@ in
   _class = "nixos";
   key = "blixard-agent"; # a flake may have its own copy of this module
 
-  imports = [ ./runner.nix ];
+  imports = [ ./runner.nix ./secrets.nix ];
 
   config = lib.mkMerge [
     (lib.mkIf (qemu || vsock) {

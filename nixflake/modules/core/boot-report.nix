@@ -3,6 +3,7 @@
 { config, lib, options, pkgs, ... }:
 let
   inherit (config) microvm;
+  hasScriptedInitrd = ! import ./read-option.nix config "boot.initrd.systemd.enable" true;
   report = import ./boot-units.nix;
   script = pkgs.writeText "blixard-report-boot" report.script;
   command = "${pkgs.runtimeShell} ${script}";
@@ -30,14 +31,14 @@ in
         assertion = builtins.match "[1-9][0-9]{0,2}\n?" (toString watchSeconds) != null;
         message = ''environment.etc."blixard/watch-seconds".text must be a number from 1 to 999, such as "30".'';
       }];
-      systemd.units = report.units { inherit command; path = lib.makeBinPath [ config.systemd.package pkgs.coreutils pkgs.iproute2 ]; initrd = false; };
+      systemd.units = report.units { inherit command; path = lib.makeBinPath [ "/run/current-system/systemd" pkgs.coreutils pkgs.iproute2 ]; initrd = false; };
       boot.initrd.systemd = {
         units = report.units { inherit command; path = "/bin"; initrd = true; };
         storePaths = [ script pkgs.runtimeShell ];
       };
     }
     (lib.optionalAttrs (options ? boot.initrd.preFailCommands) {
-      boot.initrd.preFailCommands = lib.mkIf (! config.boot.initrd.systemd.enable) ''
+      boot.initrd.preFailCommands = lib.mkIf hasScriptedInitrd ''
         printf '\nblixard-boot: failed []\n' >/dev/console
       '';
     })

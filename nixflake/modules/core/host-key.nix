@@ -3,6 +3,7 @@
 # A guest that can't mount the disk boots without the key.
 { config, lib, options, ... }:
 let
+  readOption = import ./read-option.nix;
   image = ".host-key.img";
   device = "/dev/disk/by-uuid/626c6978-6172-642d-686f-73742d6b6579";
   mountPoint = "/.host-key";
@@ -10,12 +11,12 @@ let
 
   # A guest may derive its shares and file systems from the paths of its keys, and the blacklist depends on those.
   original = config._module.args.blixardOriginal or config;
-  hasKey = ! lib.elem "erofs" original.boot.blacklistedKernelModules;
-  systemdInitrd = config.boot.initrd.systemd.enable;
+  hasKey = ! lib.elem "erofs" (readOption original "boot.blacklistedKernelModules" [ ]);
+  systemdInitrd = readOption config "boot.initrd.systemd.enable" true;
 
   # A VM that ran without Blixard has its keys there, and clients have accepted them.
   keepsOwnKeys = ! options ? blixard.vm && (
-    original.environment.persistence or { } != { }
+    readOption original "environment.persistence" { } != { }
     || lib.any (m: lib.elem m.mountPoint [ "/" "/etc" "/etc/ssh" ]) (original.microvm.volumes ++ original.microvm.shares)
   );
 in
@@ -35,7 +36,12 @@ in
     };
 
     # The initrd mounts the disk, because secrets are decrypted during activation.
-    boot.initrd.kernelModules = lib.mkIf hasKey [ "erofs" ];
+    boot.initrd = { kernelModules = lib.mkIf hasKey [ "erofs" ]; } // lib.optionalAttrs (options ? boot.initrd.postMountCommands) {
+      # The initrd without systemd ignores nofail.
+      postMountCommands = lib.mkIf (hasKey && ! systemdInitrd) ''
+        waitDevice ${device} && mkdir -p "$targetRoot${mountPoint}" && mount -t erofs -o ro ${device} "$targetRoot${mountPoint}"
+      '';
+    };
     # The file system itself can't depend on hasKey, because the blacklist depends on the file systems.
     fileSystems.${mountPoint} = {
       inherit device;
@@ -44,10 +50,6 @@ in
       noCheck = true;
       neededForBoot = systemdInitrd;
     };
-    # The initrd without systemd ignores nofail.
-    boot.initrd.postMountCommands = lib.mkIf (hasKey && ! systemdInitrd) ''
-      waitDevice ${device} && mkdir -p "$targetRoot${mountPoint}" && mount -t erofs -o ro ${device} "$targetRoot${mountPoint}"
-    '';
 
     services.openssh.hostKeys = lib.mkIf (hasKey && ! keepsOwnKeys) (lib.mkDefault [ { path = key; type = "ed25519"; } ]);
     warnings = lib.optional (! hasKey) "VM ${config.networking.hostName}: erofs is blacklisted, so the guest does not get the key of 'blixard vm key'.";

@@ -2,10 +2,13 @@
 # If a guest has one interface, and its configuration has one such name, the interface keeps that name.
 { config, lib, ... }:
 let
-  inherit (config) microvm networking;
-  networks = lib.attrValues config.systemd.network.networks;
-  mentioned = lib.attrNames networking.interfaces ++ lib.attrNames networking.firewall.interfaces
-    ++ networking.firewall.trustedInterfaces ++ [ networking.nat.externalInterface ]
+  inherit (config) microvm;
+  readOption = import ./read-option.nix config;
+  networks = lib.attrValues (readOption "systemd.network.networks" { });
+  mentioned = lib.attrNames (readOption "networking.interfaces" { })
+    ++ lib.attrNames (readOption "networking.firewall.interfaces" { })
+    ++ readOption "networking.firewall.trustedInterfaces" [ ]
+    ++ [ (readOption "networking.nat.externalInterface" null) ]
     ++ map (network: network.matchConfig.Name or null) networks;
   words = lib.concatMap (names: lib.splitString " " (toString names)) mentioned;
   names = lib.unique (lib.filter (word: builtins.match "en(p0)?s[0-9]+" word != null) words);

@@ -2,9 +2,10 @@
 # (vmm/executor/switch.go). system.switch.enable = false makes each update a reboot.
 { config, lib, options, pkgs, ... }:
 let
+  readOption = import ./read-option.nix config;
   system = config.system.build.toplevel;
   sharesStore = ! config.microvm.storeOnDisk;
-  canSwitch = sharesStore && config.system.switch.enable or true && config.systemd.services.blixard-agent.enable;
+  canSwitch = sharesStore && readOption "system.switch.enable" true && config.systemd.services.blixard-agent.enable;
 
   # The guest's own Nix gets the same paths as after a boot.
   registration = lib.findFirst (lib.hasPrefix "regInfo=") null config.microvm.kernelParams;
@@ -16,7 +17,7 @@ let
   report = "blixard-report-booted.service";
 
   program = pkgs.writeShellScript "blixard-switch" ''
-    export PATH=${lib.makeBinPath [ config.systemd.package pkgs.coreutils ]}
+    export PATH=${lib.makeBinPath [ "${system}/systemd" pkgs.coreutils ]}
     case $1 in
     preview)
       ${system}/bin/switch-to-configuration dry-activate || exit
@@ -71,7 +72,7 @@ let
   '';
 
   # microvm.nix turns switches off for a guest without sshd. A system without Perl does so because an older switch-to-configuration needs it.
-  forbidsPrograms = config.system.forbiddenDependenciesRegexes or [ ] != [ ];
+  forbidsPrograms = readOption "system.forbiddenDependenciesRegexes" [ ] != [ ];
 in
 {
   _class = "nixos";

@@ -23,9 +23,8 @@
       memory = 1024;
       modules = [
         inputs.blixard.nixosModules.webserver
-        {
-          users.users.root.initialPassword = "";
-        }
+        # The console has a shell, and root has no password with which anybody could log in.
+        { services.getty.autologinUser = "root"; }
       ];
     };
   };

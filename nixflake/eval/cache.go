@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// maxVersions is the number of directories in the cache. A version of a flake has two.
+// maxVersions is the number of directories in the cache. A version of a flake has two, and one more for each override.
 const maxVersions = 64
 
 // cacheFormat must grow when a stored answer gets another form or meaning. A change of the modules needs no new one.

@@ -45,7 +45,7 @@ func (e *evaluation) describe(ctx context.Context, name string, path []string) (
 		var err error
 		found, err = compute(ctx, e.session, subject, q, func() (description, error) { return e.evaluateVM(ctx, subject, path, q) })
 		if err != nil {
-			return kind{}, nil, err
+			return kind{}, nil, &describeError{error: err, subject: subject, argument: q.Argument}
 		}
 	}
 	if found.VM == nil {

@@ -307,12 +307,18 @@ func TestEachVersionIsEvaluatedOnce(t *testing.T) {
 	onlyWeb := &blixardv1.EvaluateFlakeRequest{Selection: &blixardv1.VMSelection{Only: []string{"web"}}}
 	for _, want := range [][]string{{"web"}, nil} {
 		result, err := m.evaluate(m.repo, onlyWeb)
-		if err != nil || !slices.Equal(result.Summary.Skipped, []string{"db", "mail"}) {
-			t.Fatalf("%v, %v", result, err)
+		if err != nil {
+			t.Fatal(err)
 		}
 		m.wantEvaluated("a derivation is needed", want...)
 		m.sh("nix-store --check-validity " + result.VMs[0].Spec.GetFlake().Derivation)
 	}
+
+	skipsDB := &blixardv1.EvaluateFlakeRequest{DryRun: true, Selection: &blixardv1.VMSelection{Skip: []string{"db"}}}
+	if result, err := m.evaluate(m.repo, skipsDB); err != nil || !slices.Equal(result.Summary.Skipped, []string{"db"}) {
+		t.Fatalf("%v, %v", result, err)
+	}
+	m.wantEvaluated("with a skipped VM")
 
 	imports := map[string]*blixardv1.ImportedPaths{"db": {Paths: []*blixardv1.ImportedPath{{Path: "/srv", Image: "srv.img"}}}}
 	if _, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{DryRun: true, Imports: imports}); err != nil {

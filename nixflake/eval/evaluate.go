@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -75,7 +74,7 @@ func (f *Flake) Evaluate(ctx context.Context, q Query) (*Result, error) {
 		err = e.findAll(ctx, result)
 	}
 	if err != nil {
-		return nil, err
+		return nil, e.assignBlame(ctx, err)
 	}
 
 	slices.SortFunc(result.VMs, func(a, b *blixardv1.FlakeVM) int { return cmp.Compare(a.Name, b.Name) })
@@ -108,64 +107,6 @@ func (e *evaluation) readIndex(ctx context.Context) (index, error) {
 	return ask[index](ctx, e.session, "the flake", question{Function: "index"})
 }
 
-func classification(name string) question {
-	return question{Function: "classify", Argument: map[string]any{"name": name}}
-}
-
-func (e *evaluation) classify(ctx context.Context, name string) (kind, error) {
-	return ask[kind](ctx, e.session, "nixosConfigurations."+name, classification(name))
-}
-
-// topLevel is what a name in blixard.vms or nixosConfigurations stands for.
-type topLevel struct {
-	kind
-	// vm is set for a selected VM.
-	vm     *blixardv1.FlakeVM
-	broken *blixardv1.BrokenConfiguration
-}
-
-// readTopLevel evaluates a name as far as the selection needs it.
-func (e *evaluation) readTopLevel(ctx context.Context, name string, isDeclared bool) (found topLevel, err error) {
-	switch {
-	case name == e.request.GetSelection().GetHost():
-		found.kind, err = e.classify(ctx, name)
-	case e.selects(name):
-		found.kind, found.vm, err = e.describe(ctx, name, []string{name})
-	case isDeclared:
-		return topLevel{kind: kind{IsGuest: true}}, nil
-	default:
-		found.kind, err = e.classify(ctx, name)
-	}
-
-	_, isRefusal := errors.AsType[*Error](err)
-	if err == nil || isDeclared {
-		return found, err
-	}
-	if isRefusal || ctx.Err() != nil {
-		return found, err
-	}
-	return e.readBroken(ctx, name, err)
-}
-
-// readBroken finds out whether a configuration that has failed is a selected VM, and then returns that failure.
-func (e *evaluation) readBroken(ctx context.Context, name string, failure error) (topLevel, error) {
-	type brokenKind struct {
-		kind
-		System string
-	}
-	q := question{Function: "classifyBroken", Argument: map[string]any{"name": name}}
-	found, err := ask[brokenKind](ctx, e.session, "nixosConfigurations."+name, q)
-	if ctx.Err() != nil {
-		return topLevel{}, failure
-	}
-	if found.IsGuest && found.System == e.system && e.selects(name) {
-		return topLevel{}, failure
-	}
-
-	broken := &blixardv1.BrokenConfiguration{Name: name, Error: strings.ToValidUTF8(failure.Error(), "?"), MayHaveVms: err != nil}
-	return topLevel{kind: found.kind, broken: broken}, nil
-}
-
 // findAll adds all VMs of the flake to a result.
 func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 	flake, err := e.readIndex(ctx)
@@ -183,38 +124,32 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 		}
 	}
 
-	names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(flake.Declared, flake.Configurations))))
-	entries, err := each(ctx, names, func(ctx context.Context, name string) (topLevel, error) {
-		return e.readTopLevel(ctx, name, slices.Contains(flake.Declared, name))
-	})
+	entries, unread, err := e.search(ctx, flake)
 	if err != nil {
 		return err
 	}
-
-	kinds := map[string]kind{}
-	for i, entry := range entries {
-		kinds[names[i]] = entry.kind
-	}
+	names := slices.Sorted(maps.Keys(entries))
 
 	isGuest := map[string]bool{}
 	var overruled []string
-	for i, entry := range entries {
+	for _, name := range names {
+		entry := entries[name]
 		if entry.vm != nil {
-			isHosted, err := e.prefersHosted(names[i], kinds)
+			isHosted, err := e.prefersHosted(name, entries)
 			if err != nil {
 				return err
 			}
 			if isHosted {
-				overruled = append(overruled, names[i])
+				overruled = append(overruled, name)
 				continue
 			}
 		}
 
-		isGuest[names[i]] = entry.IsGuest
+		isGuest[name] = entry.IsGuest
 		if entry.vm != nil {
 			result.VMs = append(result.VMs, entry.vm)
 		} else if entry.IsGuest {
-			summary.Skipped = append(summary.Skipped, names[i])
+			summary.Skipped = append(summary.Skipped, name)
 		}
 		if entry.broken != nil {
 			summary.Broken = append(summary.Broken, entry.broken)
@@ -223,16 +158,17 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 
 	// A host may list a VM of nixosConfigurations again, and blixard.vms may have only the options of a package.
 	hostsOf := map[string][]string{}
-	for i, entry := range entries {
+	for _, host := range names {
+		entry := entries[host]
 		for _, vm := range result.VMs {
 			vm.Ignored = append(vm.Ignored, entry.Ignored[vm.Name]...)
 			if slices.Contains(entry.Namesakes, vm.Name) {
-				vm.Ignored = append(vm.Ignored, attributeOf(hostedPath(names[i], vm.Name)))
+				vm.Ignored = append(vm.Ignored, attributeOf(hostedPath(host, vm.Name)))
 			}
 		}
 		for _, name := range entry.Hosted {
 			if !isGuest[name] {
-				hostsOf[name] = append(hostsOf[name], names[i])
+				hostsOf[name] = append(hostsOf[name], host)
 			}
 		}
 	}
@@ -264,6 +200,9 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 		}
 	}
 
+	summary.Skipped = append(summary.Skipped, e.presumedVMs(result.VMs, unread)...)
+	summary.Skipped = slices.Compact(slices.Sorted(slices.Values(summary.Skipped)))
+
 	if len(result.VMs)+len(summary.Skipped) == 0 {
 		q := question{Function: "runners", Argument: map[string]any{"system": e.system}}
 		summary.Runners, _ = ask[[]string](ctx, e.session, "the packages", q) // they are only advice, and any package may be broken
@@ -292,8 +231,8 @@ func (e *evaluation) narrowTo(ctx context.Context, flake index, host string) (in
 }
 
 // prefersHosted reports whether the microvm.vms of a host define a VM, although the top level of the flake has one with
-// its name. As in chooseHost, an existing VM never gets the other definition. kinds has the configurations by their names.
-func (e *evaluation) prefersHosted(name string, kinds map[string]kind) (bool, error) {
+// its name. As in chooseHost, an existing VM never gets the other definition.
+func (e *evaluation) prefersHosted(name string, entries map[string]topLevel) (bool, error) {
 	selection := e.request.GetSelection()
 	attribute, exists := selection.GetDeployed()[name]
 	earlier := hostOf(attribute)
@@ -305,9 +244,9 @@ func (e *evaluation) prefersHosted(name string, kinds map[string]kind) (bool, er
 	}
 
 	switch selected := selection.GetHost(); {
-	case earlier != "" && slices.Contains(kinds[earlier].Hosted, name):
-		return slices.Contains(kinds[earlier].Namesakes, name), nil
-	case !slices.Contains(kinds[selected].Namesakes, name):
+	case earlier != "" && slices.Contains(entries[earlier].Hosted, name):
+		return slices.Contains(entries[earlier].Namesakes, name), nil
+	case !slices.Contains(entries[selected].Namesakes, name):
 		if earlier != "" {
 			return refuse("the host "+earlier, attributeOf([]string{name}))
 		}
@@ -365,7 +304,6 @@ func (e *evaluation) addVMsAt(ctx context.Context, result *Result, paths map[str
 			result.Summary.Skipped = append(result.Summary.Skipped, name)
 		}
 	}
-	slices.Sort(result.Summary.Skipped)
 
 	vms, err := each(ctx, selected, func(ctx context.Context, name string) (*blixardv1.FlakeVM, error) {
 		_, vm, err := e.describe(ctx, name, paths[name])
@@ -474,48 +412,3 @@ func (e *evaluation) findVM(ctx context.Context, name string, path []string) (*b
 	return nil, firstFailure
 }
 
-var (
-	plainPart = regexp.MustCompile(`^[A-Za-z0-9_+][A-Za-z0-9_+-]*$`)
-	anyPart   = regexp.MustCompile(`"[^"]*"|[^".]+`)
-)
-
-// attributeOf returns a path as Flake.attribute. As in Nix, a name with a dot has quotes.
-func attributeOf(path []string) string {
-	var parts []string
-	for _, part := range path {
-		if !plainPart.MatchString(part) {
-			part = `"` + part + `"`
-		}
-		parts = append(parts, part)
-	}
-	return strings.Join(parts, ".")
-}
-
-// pathOf is the inverse of attributeOf. The path is not empty.
-func pathOf(attribute string) (path []string) {
-	for _, part := range anyPart.FindAllString(attribute, -1) {
-		path = append(path, strings.Trim(part, `"`))
-	}
-	if path == nil {
-		return []string{attribute}
-	}
-	return path
-}
-
-// hostOf returns the element of nixosConfigurations whose microvm.vms has the VM at an attribute, or "".
-func hostOf(attribute string) string {
-	path := pathOf(attribute)
-	if len(path) < 2 || !slices.Equal(path, hostedPath(path[1], path[len(path)-1])) {
-		return ""
-	}
-	return path[1]
-}
-
-// DefinedIn reports whether the VM at an attribute is an element of nixosConfigurations, or is hosted by it.
-func DefinedIn(attribute, configuration string) bool {
-	path := pathOf(attribute)
-	if len(path) == 1 {
-		return path[0] == configuration
-	}
-	return path[0] == "nixosConfigurations" && path[1] == configuration
-}

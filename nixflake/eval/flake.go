@@ -4,8 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"path"
-	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/nixflake"
@@ -13,7 +11,8 @@ import (
 
 // Evaluator is a Nix, and the limits within which it evaluates.
 type Evaluator struct {
-	Run Run
+	Run   Run
+	Flags Flags
 	// CacheDir keeps the results between commands. If it is empty, nothing is kept.
 	CacheDir string
 	// TempDir must be readable for Nix (default: that of the system).
@@ -30,10 +29,12 @@ type Evaluator struct {
 // Flake is one version of a flake.
 type Flake struct {
 	evaluator Evaluator
-	// ref is absolute for a local flake, and locked for a remote one.
-	ref     string
-	isLocal bool
-	version version
+	nix       nix
+	// ref is absolute for a local flake, and locked for a remote one. url is the same in the form for Nix.
+	ref, url  string
+	isLocal   bool
+	overrides []override
+	version   version
 	// nixConfig has the names of the settings that the flake asks for.
 	nixConfig []string
 	// tokenScopes is only for the consent.
@@ -48,53 +49,39 @@ type version struct {
 	// Locked has the attributes that the flake gets as self, such as rev.
 	Locked map[string]any
 	URL    string
-	Locks  lockFile
+	// Locks is the lock file after the overrides, with the hash of each.
+	Locks json.RawMessage
 }
 
-func (v version) key() string { return hashOf(v.Path, v.Locked) }
-
-// tree has the output of `nix flake prefetch`: the files of a flake, without its inputs.
-type tree struct {
-	StorePath, Hash string
-	Original        struct{ Dir string }
-}
+func (v version) key() string { return hashOf(v.Path, v.Locked, v.Locks) }
 
 // Open lets Nix read a flake, and checks its lock file. It changes no file of the flake.
-func (e Evaluator) Open(ctx context.Context, ref string) (*Flake, error) {
-	f := &Flake{evaluator: e, ref: ref}
-	local, isLocal := nixflake.ParseLocalRef(ref)
-	if isLocal {
-		resolved, err := resolve(local)
-		if err != nil {
-			return nil, err
-		}
-		local = resolved
-		f.ref = local.String()
-		f.isLocal = true
-	}
-	if isLocal && copiesAllFiles(local) {
-		if err := f.askConsent("all files in " + local.Path + ", which is read without Git"); err != nil {
+func (e Evaluator) Open(ctx context.Context, ref string) (_ *Flake, err error) {
+	f := &Flake{evaluator: e, ref: ref, url: ref}
+	if local, isLocal := nixflake.ParseLocalRef(ref); isLocal {
+		if err := f.locate(local); err != nil {
 			return nil, err
 		}
 	}
 
 	e.showProgress("reading the flake")
-	nixVersion, err := e.Run(ctx, Command{What: "the query for the version of Nix", Program: "nix", Args: []string{"--version"}})
+	f.nix, err = findNix(ctx, e.Run, e.Flags)
 	if err != nil {
 		return nil, err
 	}
 	if e.Consent != nil {
-		f.tokenScopes, err = e.tokenScopes(ctx)
+		f.tokenScopes, err = f.nix.tokenScopes(ctx)
 		if err != nil {
 			return nil, err
 		}
 	}
 
-	var source tree
-	if err := e.runJSON(ctx, nixCommand("reading the flake", "flake", "prefetch", "--json", "--refresh", f.ref), &source); err != nil {
+	files, err := f.readOwnFiles(ctx)
+	if err != nil {
 		return nil, err
 	}
-	if err := f.checkInputs(ctx, source, openCache(e.CacheDir, nixVersion, source)); err != nil {
+	f.nixConfig = files.NixConfig
+	if err := f.fetchOverrides(ctx, files.Lock); err != nil {
 		return nil, err
 	}
 
@@ -102,16 +89,66 @@ func (e Evaluator) Open(ctx context.Context, ref string) (*Flake, error) {
 	if err != nil {
 		return nil, err
 	}
+	var lock lockFile
+	if err := json.Unmarshal(f.version.Locks, &lock); err != nil {
+		return nil, fmt.Errorf("%s has returned a lock of the wrong type: %w", f.nix.name, err)
+	}
+	if err := f.checkOverridesApply(lock); err != nil {
+		return nil, err
+	}
 	// The flake may have changed since the first question.
-	if err := f.askConsent(f.version.Locks.privateInputs(f.tokenScopes)...); err != nil {
+	if err := f.askConsent(lock.privateInputs(f.tokenScopes)...); err != nil {
 		return nil, err
 	}
 
-	if !isLocal {
+	if !f.isLocal {
 		f.ref = f.version.URL
+		f.url = f.version.URL
 	}
-	f.cache = openCache(e.CacheDir, nixVersion, f.version.key(), nixflake.Modules)
+	f.cache = openCache(e.CacheDir, f.nix.key(), f.version.key(), f.sources(), nixflake.Modules)
 	return f, nil
+}
+
+// locate finds a local flake, and asks for consent if Nix would copy its untracked files.
+func (f *Flake) locate(ref nixflake.LocalRef) error {
+	ref, err := resolve(ref)
+	if err != nil {
+		return err
+	}
+	explicit := withScheme(ref)
+	f.ref = ref.String()
+	f.url = explicit.String()
+	f.isLocal = true
+
+	if explicit.Scheme == "path" {
+		return f.askConsent("all files in " + ref.Path + ", which is read without Git")
+	}
+	return nil
+}
+
+// readOwnFiles fetches the flake without its inputs, and checks those.
+func (f *Flake) readOwnFiles(ctx context.Context) (flakeFiles, error) {
+	source, err := f.nix.prefetch(ctx, "reading the flake", f.url)
+	if err != nil {
+		return flakeFiles{}, err
+	}
+	files, err := f.checkInputs(ctx, f.ref, source)
+	if err == nil && !files.HasFlake {
+		return files, &Error{
+			What: "Nix finds no flake.nix in " + f.ref + "; in a Git repository, it reads only tracked files",
+			Next: "run 'git add flake.nix', or name the directory of the flake",
+		}
+	}
+	return files, err
+}
+
+// sources returns the store paths of the flake and of its overrides. The lock file fixes all other inputs.
+func (f *Flake) sources() []string {
+	paths := []string{f.version.Path}
+	for _, o := range f.overrides {
+		paths = append(paths, o.storePath)
+	}
+	return paths
 }
 
 // Ref returns the absolute reference of a local flake, or the locked one of a remote flake.
@@ -121,17 +158,6 @@ func (e Evaluator) showProgress(text string) {
 	if e.Progress != nil {
 		e.Progress(text)
 	}
-}
-
-func (e Evaluator) runJSON(ctx context.Context, c Command, result any) error {
-	out, err := e.Run(ctx, c)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal([]byte(out), result); err != nil {
-		return fmt.Errorf("%s has returned a value of the wrong type: %w", c.What, err)
-	}
-	return nil
 }
 
 func (f *Flake) askConsent(sources ...string) error {
@@ -144,86 +170,27 @@ func (f *Flake) askConsent(sources ...string) error {
 	return f.evaluator.Consent(place, sources)
 }
 
-// readFiles is a Nix function that returns the flake.nix and the flake.lock of a tree as data. It fetches no input.
-const readFiles = `{ dir, ... }@tree:
-let file = name: "${builtins.fetchTree (removeAttrs tree [ "dir" ])}/${dir}/${name}"; in
-if ! builtins.pathExists (file "flake.nix") then { } else {
-  hasFlake = true;
-  nixConfig = builtins.attrNames (import (file "flake.nix")).nixConfig or { };
-  lock = if builtins.pathExists (file "flake.lock") then builtins.fromJSON (builtins.readFile (file "flake.lock")) else { };
-}`
-
-// checkLock is a Nix function that fails for a tree whose lock file lacks an input. The commands of Nix fetch such
-// an input before they refuse it, and a pure getFlake does not.
-const checkLock = `tree: builtins.seq (builtins.getFlake (builtins.flakeRefToString tree)) true`
-
-// checkInputs asks for consent to the inputs in the lock file of a tree, and refuses a flake that has others.
-func (f *Flake) checkInputs(ctx context.Context, source tree, answers cache) error {
-	attributes := map[string]string{"type": "path", "path": source.StorePath, "narHash": source.Hash, "dir": path.Clean(source.Original.Dir)}
-	apply := func(function string, result any) error {
-		if answers.get(function, result) {
-			return nil
-		}
-		expression := "(" + function + ") " + nixflake.Value(attributes)
-		if err := f.evaluator.runJSON(ctx, nixCommand("reading the flake", "eval", "--json", "--expr", expression), result); err != nil {
-			return err
-		}
-		answers.put(function, result)
-		return nil
+// flakeCommand returns a command that reads the flake with its inputs, and writes no lock file.
+func (f *Flake) flakeCommand(what string, args ...string) Command {
+	args = append(args, "--no-update-lock-file")
+	for _, o := range f.overrides {
+		args = append(args, "--override-input", o.input, o.url) // this implies --no-write-lock-file
 	}
-
-	var files struct {
-		HasFlake  bool
-		NixConfig []string
-		Lock      lockFile
-	}
-	if err := apply(readFiles, &files); err != nil {
-		return err
-	}
-	if !files.HasFlake {
-		return &Error{
-			What: "Nix finds no flake.nix in " + f.ref + "; in a Git repository, it reads only tracked files",
-			Next: "run 'git add flake.nix', or name the directory of the flake",
-		}
-	}
-	f.nixConfig = files.NixConfig
-	if err := f.askConsent(files.Lock.privateInputs(f.tokenScopes)...); err != nil {
-		return err
-	}
-
-	// Other errors may come from this copy of the flake, whose self has no revision. A real fault shows again later.
-	var isLocked bool
-	if err := apply(checkLock, &isLocked); needsNewLock(err) {
-		return f.lockError()
-	}
-	return ctx.Err()
-}
-
-// needsNewLock reports whether Nix has failed because it may not change the lock file.
-func needsNewLock(err error) bool {
-	phrases := []string{"cannot update unlocked flake input", "requires lock file changes", "registry lookups are not allowed"}
-	return err != nil && slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(err.Error(), phrase) })
-}
-
-func (f *Flake) lockError() error {
-	next := "run 'nix flake lock' in a copy of the flake, and publish the flake.lock"
-	if f.isLocal {
-		next = fmt.Sprintf("run 'nix flake lock %q'", f.ref)
-	}
-	return &Error{What: "the flake.lock of " + f.ref + " is missing or outdated, and Blixard does not write it", Next: next}
+	return f.nix.command(what, args...)
 }
 
 func (f *Flake) readVersion(ctx context.Context) (v version, _ error) {
-	err := f.evaluator.runJSON(ctx, nixCommand("reading the flake", "flake", "metadata", "--json", "--no-update-lock-file", f.ref), &v)
+	c := f.flakeCommand("reading the flake", "flake", "metadata", "--json", f.url)
+	err := f.nix.runJSON(ctx, c, &v, "path", "url", "locked", "locks", "locks.root", "locks.nodes")
 	if needsNewLock(err) {
-		return v, f.lockError()
+		return v, lockError(f.ref)
 	}
 	return v, err
 }
 
-// checkUnchanged returns an error if a local flake is no longer the version that was opened.
+// checkUnchanged returns an error if a local flake or an override is no longer the version that was opened.
 func (f *Flake) checkUnchanged(ctx context.Context) error {
-	if !f.isLocal {
+	if !f.isLocal && len(f.overrides) == 0 {
 		return nil
 	}
 

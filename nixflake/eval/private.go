@@ -5,29 +5,21 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
-	"os"
 	"path"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/blixard/blixard/nixflake"
 )
 
-// lockFile has the parts of a flake.lock that show where its inputs are. Nodes includes the inputs of inputs.
-type lockFile struct {
-	Nodes map[string]struct{ Locked, Original location }
-}
-
+// location has the attributes of a flake reference that show where its source is.
 type location struct{ Type, Path, URL, Host, Owner, Repo string }
 
 // publicServers has the default host for each type of location that has an owner.
 var publicServers = map[string]string{"github": "github.com", "gitlab": "gitlab.com", "sourcehut": "git.sr.ht"}
 
 // tokenScopes returns the places for which Nix has an access token, such as github.com or github.com/me.
-func (e Evaluator) tokenScopes(ctx context.Context) (scopes []string, _ error) {
-	setting, err := e.Run(ctx, nixCommand("reading the settings of Nix", "config", "show", "access-tokens"))
+func (n nix) tokenScopes(ctx context.Context) (scopes []string, _ error) {
+	setting, err := n.run(ctx, n.command("reading the settings of Nix", "config", "show", "access-tokens"))
 	if err != nil {
 		return nil, err
 	}
@@ -39,13 +31,19 @@ func (e Evaluator) tokenScopes(ctx context.Context) (scopes []string, _ error) {
 }
 
 // privateInputs returns the sorted places of the inputs that are local or need the user's keys, without their versions.
-func (l lockFile) privateInputs(tokenScopes []string) (list []string) {
+func (l lockFile) privateInputs(tokenScopes []string) []string {
+	var locations []location
 	for _, node := range l.Nodes {
 		// Nix fetches the original again if it finds the lock of an input outdated.
-		for _, at := range []location{node.Locked, node.Original} {
-			if name := at.privateName(tokenScopes); name != "" {
-				list = append(list, "the input "+name)
-			}
+		locations = append(locations, node.Locked, node.Original)
+	}
+	return privateInputs(tokenScopes, locations...)
+}
+
+func privateInputs(tokenScopes []string, locations ...location) (list []string) {
+	for _, at := range locations {
+		if name := at.privateName(tokenScopes); name != "" {
+			list = append(list, "the input "+name)
 		}
 	}
 	slices.Sort(list)
@@ -100,55 +98,4 @@ func isInternalHost(host string) bool {
 	labels := strings.Split(strings.ToLower(strings.TrimSuffix(host, ".")), ".")
 	internalDomains := []string{"localhost", "local", "internal", "lan", "home", "arpa", "corp"}
 	return len(labels) == 1 || slices.Contains(internalDomains, labels[len(labels)-1])
-}
-
-// resolve returns a local reference with a real and absolute path. As in Nix, a bare path may also name the flake.nix or a
-// directory below the flake.
-func resolve(ref nixflake.LocalRef) (nixflake.LocalRef, error) {
-	absolute, err := filepath.Abs(ref.Path)
-	if err != nil {
-		return ref, fmt.Errorf("find the flake %s: %w", ref, err)
-	}
-	isFlakeFile := filepath.Base(absolute) == "flake.nix"
-	if isFlakeFile && ref.Scheme == "" {
-		absolute = filepath.Dir(absolute)
-	}
-	ref.Path, err = filepath.EvalSymlinks(absolute)
-	if err != nil {
-		return ref, &Error{
-			What: fmt.Sprintf("the flake %s is not on this machine: %v", absolute, err),
-			Next: "check the path; 'blixard vm update NAME --flake REF' gives a VM another flake",
-		}
-	}
-	if ref.Scheme != "" || strings.Contains("&"+ref.Query, "&dir=") {
-		return ref, nil
-	}
-
-	dir := findAbove(ref.Path, "flake.nix", ".git")
-	if dir == "" || !exists(filepath.Join(dir, "flake.nix")) {
-		return ref, &Error{What: ref.Path + " has no flake.nix", Next: "name the directory of the flake"}
-	}
-	ref.Path = dir
-	return ref, nil
-}
-
-// copiesAllFiles reports whether Nix reads a resolved reference without Git, so that it copies untracked files too.
-func copiesAllFiles(ref nixflake.LocalRef) bool {
-	isOutsideOfGit := ref.Scheme == "" && findAbove(ref.Path, ".git") == ""
-	return ref.Scheme == "path" || isOutsideOfGit
-}
-
-// findAbove returns dir or its nearest parent with one of the names, or "". As in Nix, the root does not count.
-func findAbove(dir string, names ...string) string {
-	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if slices.ContainsFunc(names, func(name string) bool { return exists(filepath.Join(dir, name)) }) {
-			return dir
-		}
-	}
-	return ""
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
 }

@@ -68,8 +68,8 @@ func (s *session) writeModules(ctx context.Context) (_ string, err error) {
 		}
 	}
 
-	var modules tree
-	if err := s.evaluator.runJSON(ctx, nixCommand("reading Blixard's modules", "flake", "prefetch", "--json", ref.String()), &modules); err != nil {
+	modules, err := s.nix.prefetch(ctx, "reading Blixard's modules", ref.String())
+	if err != nil {
 		return "", err
 	}
 	// With the directory in place of the store path, Nix can repair a garbage collection.
@@ -142,16 +142,19 @@ func askNix[T any](ctx context.Context, s *session, subject string, q question) 
 
 	// A pure evaluation sees a store path only if it has fetched that path itself. So pathExists also detects a change
 	// that is undone before checkUnchanged, as by 'git stash' and 'git stash pop'.
-	function := fmt.Sprintf(`outputs: { value = (import "${%s}/user-flake.nix" outputs).%s %s; isSameSource = builtins.pathExists %s; }`,
-		modules, q.Function, nixflake.Value(q.Argument), nixflake.Value(s.version.Path))
+	answer := fmt.Sprintf(`{ value = (import "${%s}/user-flake.nix" outputs).%s %s; isSameSource = builtins.all builtins.pathExists %s; }`,
+		modules, q.Function, nixflake.Value(q.Argument), nixflake.Value(s.sources()))
+	if s.nix.isLix() {
+		answer = "builtins.trace " + nixflake.Value(beginMark) + " " + answer
+	}
 	stderr := &tail{}
-	c := nixCommand("the evaluation of "+subject, "eval", "--json", "--no-update-lock-file", s.ref+"#.", "--apply", function)
+	c := s.flakeCommand("the evaluation of "+subject, "eval", "--json", s.url+"#.", "--apply", "outputs: "+answer)
 	c.Stderr = stderr
 	if len(s.nixConfig) > 0 {
 		c.Env = withoutTrustedSettings(filepath.Join(s.dir, "data"))
 	}
 
-	evaluationErr := s.evaluator.runJSON(ctx, c, &r)
+	evaluationErr := s.nix.runJSON(ctx, c, &r, "isSameSource")
 	if err := s.checkUnchanged(ctx); err != nil { // a change may also be the cause of a failure
 		return r, err
 	}

@@ -47,13 +47,11 @@ let
     };
   };
 
-  build = system: name: v: cfg.nixpkgs.lib.nixosSystem {
+  ownModules = [ ./core/microvm.nix ./core/networking.nix ./core/storage.nix ];
+
+  systemOf = system: name: v: cfg.nixpkgs.lib.nixosSystem {
     specialArgs = { inherit inputs; } // cfg.specialArgs // v.specialArgs;
-    modules = [
-      cfg.microvm.nixosModules.microvm
-      ./core/microvm.nix
-      ./core/networking.nix
-      ./core/storage.nix
+    modules = [ cfg.microvm.nixosModules.microvm ] ++ ownModules ++ [
       {
         _file = "blixard.vms.${name}";
         nixpkgs.hostPlatform = lib.mkDefault system;
@@ -62,6 +60,20 @@ let
       }
     ] ++ lib.optional v.accounted ./core/host-key.nix ++ cfg.modules ++ v.modules ++ v.nixosModules;
   };
+
+  # After a failed evaluation, Blixard compares these two to find out whether its own modules are the cause.
+  emptyGuests = system:
+    let
+      guestWith = modules: cfg.nixpkgs.lib.nixosSystem {
+        modules = [ cfg.microvm.nixosModules.microvm { nixpkgs.hostPlatform = system; } ] ++ modules;
+      };
+    in
+    {
+      plain = guestWith [ ];
+      withModules = guestWith (ownModules ++ [ ./core/host-key.nix ]);
+    };
+
+  build = system: name: v: systemOf system name v // { blixardEmptyGuests = emptyGuests system; };
 
   buildFor = system: name: v:
     if system == v.system then config.flake.nixosConfigurations.${name} else build system name v;

@@ -3,7 +3,7 @@
 # This file uses only builtins, because a flake may have no nixpkgs.
 { name, configuration, imports ? [ ] }:
 let
-  inherit (builtins) any concatMap concatStringsSep filter;
+  inherit (builtins) any concatMap concatStringsSep elem filter;
   inherit (import ./mounts.nix) clean mountsOf;
 
   additions = [
@@ -45,15 +45,21 @@ let
 
   extended =
     if configuration ? extendModules then configuration.extendModules { modules = [ importsModule originalModule ] ++ additions; }
-    else if imported == [ ] then configuration
-    else refuse [ "its configuration has no extendModules, so a share can't become a volume: use nixpkgs.lib.nixosSystem" ];
+    else configuration;
   inherit (extended.config) microvm;
 
-  refuse = reasons: throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}";
-  reasons = import ./unsupported.nix microvm;
+  reasons =
+    if configuration ? extendModules || imported == [ ] then import ./unsupported.nix microvm
+    else [ "its configuration has no extendModules, so a share can't become a volume: use nixpkgs.lib.nixosSystem" ];
+  unlessRefused = value: if reasons == [ ] then value else throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}";
+
+  failsOwnAssertion = any
+    ({ file, value, ... }: elem file (map toString additions) && any (entry: ! entry.assertion) value)
+    extended.options.assertions.definitionsWithLocations or [ ];
 in
-if reasons != [ ] then refuse reasons
-else {
-  runner = microvm.declaredRunner;
-  config = import ./config.nix { inherit microvm imported; } // { activation = import ./activation.nix extended; };
+{
+  runner = unlessRefused microvm.declaredRunner;
+  config = unlessRefused (import ./config.nix { inherit microvm imported; } // { activation = import ./activation.nix extended; });
+  # Blixard rejects the guest on purpose, so a failure of the other two is not a fault of its modules.
+  isRefused = reasons != [ ] || failsOwnAssertion;
 }

@@ -2,7 +2,7 @@
 # of its own, which limits the memory. The file uses only builtins, because a flake may have no nixpkgs.
 outputs:
 let
-  inherit (builtins) attrNames concatLists elemAt filter foldl' head intersectAttrs isAttrs isString length mapAttrs tail tryEval;
+  inherit (builtins) attrNames concatLists deepSeq elem elemAt filter foldl' head intersectAttrs isAttrs isString length listToAttrs mapAttrs tail tryEval;
   first = list: if list == [ ] then null else if head list != null then head list else first (tail list);
   when = condition: value: if condition then [ value ] else [ ];
 
@@ -58,13 +58,37 @@ let
   # Returns whether the flake has another system with the name of an element of microvm.vms.
   hasNamesake = name: entry:
     let hosted = first (systemsIn name entry); in
-    hosted != null && (if configurations ? ${name} then ! isSameSystem hosted configurations.${name} else declared ? ${name}.systems);
+    if configurations ? ${name} then hosted != null && ! isSameSystem hosted configurations.${name}
+    else declared ? ${name}.systems && hosted != null;
 
-  kindOf = configuration: let hosted = hostedBy configuration; in {
-    isGuest = isGuest configuration;
-    hosted = attrNames hosted;
-    namesakes = filter (name: hasNamesake name hosted.${name}) (attrNames hosted);
-    ignored = mapAttrs ignoredIn hosted;
+  # The details need the system of a hosted VM, which may be broken. So `only` can limit them to some names.
+  kindOf = only: configuration:
+    let
+      hosted = hostedBy configuration;
+      selected = filter (name: only == [ ] || elem name only) (attrNames hosted);
+    in
+    {
+      isGuest = isGuest configuration;
+      hosted = attrNames hosted;
+      namesakes = filter (name: hasNamesake name hosted.${name}) selected;
+      ignored = listToAttrs (map (name: { inherit name; value = ignoredIn name hosted.${name}; }) selected);
+    };
+
+  # Finds the VM at a path of attributes. A single name stands for blixard.vms and nixosConfigurations.
+  locate = path: system: rec {
+    name = elemAt path (length path - 1);
+    isName = length path == 1;
+    entry = if isName then configurations.${name} or null else foldl' (set: key: set.${key} or null) outputs path;
+    own = vmIn name entry;
+    found =
+      if ! isName then own
+      else if declared ? ${name}.systems.${system} then declared.${name}.systems.${system}
+      else if own == null || hostSystemOf own == system then own
+      # A flake may export the same VM for other systems as packages.
+      else first [ (vmIn name outputs.packages.${system}.${name} or null) own ];
+
+    options = removeAttrs declared.${name} or { } [ "systems" ];
+    ignored = if isName then [ ] else ignoredIn name entry;
   };
 in
 {
@@ -83,7 +107,7 @@ in
     filter (name: (tryEval (packages.${name} ? canShutdown)).value) (attrNames packages);
 
   # Returns whether a NixOS configuration is a VM, and the names of those that it hosts.
-  classify = { name }: kindOf configurations.${name};
+  classify = { name, only }: kindOf only configurations.${name};
 
   # Is classify for a broken configuration. The usual fault is an option that does not exist, which hides all others.
   classifyBroken = { name }:
@@ -92,34 +116,21 @@ in
       unchecked = { _module.check = { _type = "override"; priority = 0; content = false; }; };
       configuration = if own ? extendModules then own.extendModules { modules = [ unchecked ]; } else own;
     in
-    kindOf configuration // {
+    kindOf [ ] configuration // {
       ignored = { };
       namesakes = [ ];
       system = if isGuest configuration then hostSystemOf configuration else null;
     };
 
-  # Evaluates the VM at a path of attributes. A single name stands for blixard.vms and nixosConfigurations, and the
-  # result then also has that of classify.
+  # Evaluates the VM at a path of attributes. For a single name, the result also has that of classify.
   describe = { path, system, imports }:
     let
-      name = elemAt path (length path - 1);
-      isName = length path == 1;
-      entry = if isName then configurations.${name} or null else foldl' (set: key: set.${key} or null) outputs path;
-      own = vmIn name entry;
-      found =
-        if ! isName then own
-        else if declared ? ${name}.systems.${system} then declared.${name}.systems.${system}
-        else if own == null || hostSystemOf own == system then own
-        # A flake may export the same VM for other systems as packages.
-        else first [ (vmIn name outputs.packages.${system}.${name} or null) own ];
-
+      inherit (locate path system) name entry found options ignored;
       guest =
         if isPackage found then { runner = found; config = null; }
         else import ./guest.nix { inherit name imports; configuration = found; };
-      options = removeAttrs declared.${name} or { } [ "systems" ];
-      ignored = if isName then [ ] else ignoredIn name entry;
     in
-    if found == null then kindOf entry
+    if found == null then kindOf [ ] entry
     else {
       isGuest = true;
       vm = { system = hostSystemOf found; inherit options ignored; } // (
@@ -127,4 +138,19 @@ in
         else { inherit (guest) config; derivation = guest.runner.drvPath; storePath = guest.runner.outPath; }
       );
     };
+
+  # The last two functions take the argument of a describe that has failed. The fault is Blixard's if the first one
+  # returns true and the second one fails. A system of flake-module.nix can't do without Blixard's modules, so its
+  # empty guests take its place.
+  worksWithoutModules = { path, system, ... }:
+    let inherit (locate path system) found options ignored; in
+    found != null && ! isPackage found
+    && deepSeq [ options ignored (hostSystemOf found) (found.blixardEmptyGuests.plain or found).config.microvm.declaredRunner.drvPath ] true;
+
+  tryWithModules = { path, system, imports }:
+    let
+      inherit (locate path system) name found;
+      guest = import ./guest.nix { inherit name imports; configuration = found.blixardEmptyGuests.withModules or found; };
+    in
+    guest.isRefused || deepSeq [ guest.config guest.runner.drvPath ] true;
 }

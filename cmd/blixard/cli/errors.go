@@ -12,6 +12,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -139,6 +140,10 @@ func explainFlag(command *kong.Node, flag string) *failure.Failure {
 			Why:  "the flag has another name",
 			Next: "use --" + realName,
 		}
+	}
+
+	if refusal := draft.ExplainNixFlag(flag); refusal != nil && hasFlagNamed(command.Flags, "override-input") {
+		return refusal
 	}
 
 	if format := formatFlags[flag]; format != "" && command.Name == "list" {

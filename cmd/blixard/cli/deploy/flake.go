@@ -17,7 +17,7 @@ import (
 )
 
 func (c *Cmd) flakeOptions() draft.FlakeOptions {
-	return draft.FlakeOptions{Nix: c.Nix, BuildHere: c.BuildHere}
+	return draft.FlakeOptions{Nix: c.Nix, BuildHere: c.BuildHere, NixFlags: c.NixFlags}
 }
 
 // readFlake evaluates a flake, and sets the project of its source.
@@ -334,6 +334,9 @@ func (c *Cmd) evaluateFlakesOfFiles(cli *cmdclient.Client, src *source, existing
 	}
 	if c.BuildHere && len(drafts) == 0 {
 		return nil, failure.Usagef("--build-here is for flakes, and the selected services have none")
+	}
+	if len(drafts) == 0 {
+		return nil, c.CheckUnused()
 	}
 	if err := draft.EvaluateFlakes(cli, drafts...); err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -16,6 +17,8 @@ type ProjectArgs struct {
 	Project string `arg:"" help:"Name of the project, or its directory, file or flake, such as . or ./shop."`
 	DryRun  bool   `help:"Show the plan, and change no VM."`
 	Nix     string `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake (default: found in PATH)." predictor:"file"`
+
+	draft.NixFlags `group:"Flags of Nix, for a flake:"`
 }
 
 func (ProjectArgs) LocalNode() cmdclient.Demand {
@@ -32,11 +35,15 @@ func (a ProjectArgs) run(ctx context.Context, c *Cmd, flags *cmdclient.Flags, op
 	case strings.ContainsAny(a.Project, "./:"): // no name has these
 		c.Source = a.Project
 	default:
+		if err := a.CheckUnused(); err != nil {
+			return err
+		}
 		c.Project = a.Project
 	}
 
 	c.DryRun = a.DryRun
 	c.Nix = a.Nix
+	c.NixFlags = a.NixFlags
 	c.needsProject = true
 	return c.Run(ctx, flags, open)
 }

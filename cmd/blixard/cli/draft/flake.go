@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,6 +33,15 @@ type FlakeOptions struct {
 	Nix string
 	// BuildHere lets this machine evaluate and build the flake, even a remote one.
 	BuildHere bool
+	NixFlags
+}
+
+// flagForThisMachine returns a flag with which this machine evaluates even a remote flake, or "".
+func (o FlakeOptions) flagForThisMachine() string {
+	if o.BuildHere {
+		return "--build-here"
+	}
+	return o.firstGiven()
 }
 
 // Flake is the way from a reference to the hosts, for all commands. The Nix of this machine evaluates a local flake,
@@ -63,7 +73,7 @@ func CheckFlakeRef(ref string) error {
 
 func (f *Flake) isEvaluatedHere() bool {
 	_, isLocal := nixflake.ParseLocalRef(f.ref)
-	return isLocal || f.options.BuildHere
+	return isLocal || f.options.flagForThisMachine() != ""
 }
 
 // Evaluate returns the VMs that a request selects, for a plan: no file is sent. The request needs no reference.
@@ -141,10 +151,10 @@ func (f *Flake) evaluate(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequ
 		}
 	}
 	if err := f.open(cli); err != nil {
-		return nil, nixFailure(err)
+		return nil, nixFailure(err, f.options.ShowTrace)
 	}
 	result, err := f.opened.Evaluate(cli.Context(), query)
-	return result, nixFailure(err)
+	return result, nixFailure(err, f.options.ShowTrace)
 }
 
 // System returns the Nix system of the hosts with some labels.
@@ -184,7 +194,8 @@ func evaluateOnHost(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequest, 
 		}
 	}
 	if err := stream.Err(); err != nil {
-		return nil, nixFailure(err)
+		const showsTrace = false
+		return nil, nixFailure(err, showsTrace)
 	}
 	if result.Summary == nil {
 		return nil, errors.New("the host has returned no summary of the flake")
@@ -193,11 +204,15 @@ func evaluateOnHost(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequest, 
 }
 
 // open lets the Nix of this machine read the flake, once.
-func (f *Flake) open(cli *cmdclient.Client) (err error) {
+func (f *Flake) open(cli *cmdclient.Client) error {
 	if f.opened != nil {
 		return nil
 	}
 
+	flags, err := f.options.forEvaluator()
+	if err != nil {
+		return err
+	}
 	f.nix, err = exec.LookPath(cmp.Or(f.options.Nix, os.Getenv("BLIXARD_NIX"), "nix"))
 	if err != nil {
 		missing := &failure.Failure{
@@ -206,14 +221,15 @@ func (f *Flake) open(cli *cmdclient.Client) (err error) {
 			Why:  err.Error(),
 			Next: "install Nix 2.20 or newer, or set BLIXARD_NIX to its path; a remote flake, such as github:OWNER/NAME, needs none",
 		}
-		if f.options.BuildHere {
-			missing.What = "--build-here needs Nix on this machine"
+		if flag := f.options.flagForThisMachine(); flag != "" {
+			missing.What = flag + " needs Nix on this machine"
 		}
 		return missing
 	}
 
 	evaluator := eval.Evaluator{
 		Run:      eval.Local(f.nix),
+		Flags:    flags,
 		CacheDir: userDir("XDG_CACHE_HOME", ".cache"),
 		Jobs:     evaluationJobs(),
 		Progress: func(text string) { f.status.show(text) },
@@ -315,8 +331,8 @@ func (f *Flake) deliver(cli *cmdclient.Client, name, derivation string, spec *bl
 		defer func() { _ = os.RemoveAll(roots) }() // a link that remains only delays a garbage collection
 
 		cli.RenewTimeout(cmdclient.BuildTimeout)
-		if err := eval.Local(f.nix).Build(cli.Context(), name, derivation, filepath.Join(roots, "result"), cli.Err); err != nil {
-			return "", nixFailure(err)
+		if err := f.opened.Build(cli.Context(), name, derivation, filepath.Join(roots, "result"), cli.Err); err != nil {
+			return "", nixFailure(err, f.options.ShowTrace)
 		}
 		upload.StorePath = spec.GetFlake().StorePath
 	}
@@ -370,22 +386,28 @@ func (s *statusLine) show(text string) {
 	}
 }
 
-// nixFailure shortens the output of Nix in an error, which may be nil.
-func nixFailure(err error) error {
-	if refusal, ok := errors.AsType[*eval.Error](err); ok {
-		return &failure.Failure{Code: failure.ExitError, What: output.OneLine(refusal.What), Next: output.OneLine(refusal.Next)}
+// nixFailure converts an error, which may be nil, and shortens the output of Nix in it unless the user wants the trace.
+func nixFailure(err error, showsTrace bool) error {
+	if err == nil {
+		return nil
 	}
-	if err == nil || !strings.Contains(err.Error(), "\n") {
+
+	var text, next string
+	if refusal, ok := errors.AsType[*eval.Error](err); ok {
+		text = refusal.What
+		next = output.OneLine(refusal.Next)
+	} else if strings.Contains(err.Error(), "\n") {
+		original := failure.AsFailure(err)
+		text = original.What
+		next = cmp.Or(original.Next, "correct the flake; a deploy can leave out a VM with --skip NAME")
+	} else {
 		return err
 	}
 
-	const maxLines = 12
-	original := failure.AsFailure(err)
-	what, details, _ := strings.Cut(original.What, "\n")
-	return &failure.Failure{
-		Code: failure.ExitError,
-		What: output.OneLine(what),
-		Why:  output.ElideLines(details, maxLines),
-		Next: cmp.Or(original.Next, "correct the flake; a deploy can leave out a VM with --skip NAME"),
+	maxLines := 12
+	if showsTrace {
+		maxLines = math.MaxInt
 	}
+	what, details, _ := strings.Cut(text, "\n")
+	return &failure.Failure{Code: failure.ExitError, What: output.OneLine(what), Why: output.ElideLines(details, maxLines), Next: next}
 }

@@ -103,6 +103,14 @@ func TestMatrixProject(t *testing.T) {
 	}
 }
 
+// If an empty guest of the flake module fails, each mistake of a user is blamed on Blixard.
+func TestMatrixEmptyGuestsEvaluate(t *testing.T) {
+	dir := writeProjectFlake(t)
+	for _, guest := range []string{"plain", "withModules"} {
+		runMatrixNix(t, "path-info", "--derivation", "path:"+dir+"#nixosConfigurations.web.blixardEmptyGuests."+guest+".config.microvm.declaredRunner")
+	}
+}
+
 func TestMatrixMisspeltOptionFailsInNix(t *testing.T) {
 	dir := writeProjectFlake(t)
 	flake, err := os.ReadFile(dir + "/flake.nix")

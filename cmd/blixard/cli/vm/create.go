@@ -24,6 +24,7 @@ type createCmd struct {
 
 	SourceFlags `group:"What the VM runs:"`
 	SpecFlags
+	draft.NixFlags `group:"Flags of Nix, for a flake:"`
 }
 
 func (*createCmd) Help() string {
@@ -37,6 +38,9 @@ func (*createCmd) LocalNode() cmdclient.Demand {
 func (c *createCmd) Run(cli *cmdclient.Client) error {
 	drafts, err := c.readDrafts(cli.Terminal)
 	if err != nil {
+		return err
+	}
+	if err := c.ApplyTo(drafts...); err != nil {
 		return err
 	}
 	for _, d := range drafts {

@@ -31,6 +31,8 @@ type unshareCmd struct {
 	Flake  string         `placeholder:"REF" help:"Flake of the VM's present system (default: the one from which it was deployed)."`
 	Size   *specfile.Size `placeholder:"SIZE" help:"For a flake: size of each disk (default: twice the data, and at least 1GiB more). Also grows an imported disk."`
 	DryRun bool           `help:"Check the paths, and change nothing."`
+
+	draft.NixFlags `group:"Flags of Nix, for a flake:"`
 }
 
 func (*unshareCmd) Help() string {
@@ -83,6 +85,9 @@ func (c *unshareCmd) Run(cli *cmdclient.Client) error {
 
 	if len(c.Paths) > 0 || c.Flake != "" || c.Size != nil {
 		return failure.Usagef("paths, --flake and --size are for the VM of a flake, and %s is not one", c.Name)
+	}
+	if err := c.CheckUnused(); err != nil {
+		return err
 	}
 	if err := checkUnshare(cli, vm); err != nil {
 		return err

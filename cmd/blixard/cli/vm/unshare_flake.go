@@ -207,6 +207,7 @@ func (c *unshareCmd) draftWithImports(cli *cmdclient.Client, vm *blixardv1.VM, i
 
 	d := draft.Of(vm)
 	d.KeepsOptions = true
+	d.FlakeOptions.NixFlags = c.NixFlags
 	if err := d.SetFlake("--flake", ref); err != nil {
 		return nil, err
 	}
@@ -224,7 +225,7 @@ func (c *unshareCmd) draftWithImports(cli *cmdclient.Client, vm *blixardv1.VM, i
 			Code: failure.ExitConflict,
 			What: output.OneLine(fmt.Sprintf("the flake %s would also change the system of %s", ref, vm.Name)),
 			Why:  "after the import, no rollback could undo that change alone",
-			Next: output.OneLine(apply + ", or name the flake of the present system with --flake; nothing was changed"),
+			Next: output.OneLine(apply + ", or name the flake of the present system with --flake and --override-input; nothing was changed"),
 		}
 	}
 

@@ -34,6 +34,7 @@ type updateCmd struct {
 
 	SourceFlags `group:"What the VM runs:"`
 	SpecFlags
+	draft.NixFlags `group:"Flags of Nix, for a flake:"`
 }
 
 func (*updateCmd) Help() string {
@@ -53,6 +54,9 @@ func (c *updateCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 	if drafts != nil {
+		if err := c.ApplyTo(drafts...); err != nil {
+			return err
+		}
 		if err := evaluateFlakesOfFiles(cli, drafts, c.Originals()); err != nil {
 			return err
 		}
@@ -70,6 +74,9 @@ func (c *updateCmd) Run(cli *cmdclient.Client) error {
 	}
 	d, err := c.draftFromFlags(vm)
 	if err != nil {
+		return err
+	}
+	if err := c.ApplyTo(d); err != nil {
 		return err
 	}
 	if err := c.completeUpdate(cli, d); err != nil {
@@ -104,6 +111,7 @@ func (c *updateCmd) hasSpecFlags() bool {
 	without := updateCmd{Name: c.Name, File: c.File, DryRun: c.DryRun, Now: c.Now}
 	without.Pull = c.Pull
 	without.ReuseFlag = c.ReuseFlag
+	without.NixFlags = c.NixFlags
 	return !reflect.DeepEqual(without, *c)
 }
 

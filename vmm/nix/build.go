@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/blixard/blixard/nixflake/eval"
 )
 
 // copyOrBuild copies a job's path if it was built elsewhere, and otherwise builds it. The results are the path and its
@@ -192,7 +194,7 @@ func pathRef(dir string) string { return "path:" + (&url.URL{Path: dir}).Escaped
 func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake string) (string, error) {
 	ref := pathRef(flake)
 	c := command{program: b.tools.nix, dir: flake, memoryMiB: b.cfg.MemoryMiB, log: f.log}
-	common := slices.Clone(flakeOptions)
+	common := slices.Concat(flakeOptions, eval.DeterminateOptions)
 	if j.request.Fresh {
 		common = append(common, "--refresh")
 	}
@@ -210,7 +212,7 @@ func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake st
 	c.args = append([]string{"path-info", "--derivation", installable}, common...)
 	out, err := b.evaluationOutput(ctx, c)
 	if err != nil {
-		return "", err
+		return "", b.assignBlame(ctx, j.request.Name, flake, err)
 	}
 
 	if !isStorePath(out) || !isDerivation(out) {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"sync"
@@ -262,27 +263,34 @@ func (b *Builder) findProgram(name string) (string, error) {
 	return path, nil
 }
 
-// askVersion returns the last word of "nix --version".
+// versionLine matches the first line of "nix --version": the kind of Nix, and the number. Lix prints further lines.
+var versionLine = regexp.MustCompile(`^\S+ (\(.*\)) (\S+)`)
+
+// askVersion returns the value of Version.
 func (b *Builder) askVersion() (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 
 	out, err := b.commandOutput(ctx, command{what: "nix --version", program: b.tools.nix, args: []string{"--version"}})
-	if ctx.Err() != nil { // the machine is busy, and only logs need the version
+	if ctx.Err() != nil { // the machine is busy, and the version matters little
 		return "(version unknown)", nil
 	}
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", ErrNoNix, err)
 	}
 
-	words := strings.Fields(out)
-	if len(words) == 0 {
+	if out == "" {
 		return "", fmt.Errorf("%w: %s --version prints nothing", ErrNoNix, b.tools.nix)
 	}
-	return words[len(words)-1], nil
+	match := versionLine.FindStringSubmatch(out)
+	if match == nil {
+		line, _, _ := strings.Cut(out, "\n")
+		return line, nil
+	}
+	return strings.TrimSuffix(match[2]+" "+match[1], " (Nix)"), nil
 }
 
-// Version returns the version of Nix, such as 2.26.3.
+// Version returns the version of Nix, such as "2.26.3" or "2.97.0 (Lix, like Nix)".
 func (b *Builder) Version() string { return b.version }
 
 // System returns the Nix system to build for, such as x86_64-linux.

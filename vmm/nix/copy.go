@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -228,12 +229,15 @@ func (r countingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// missingDependency matches how Nix and Lix refuse a path whose dependency is missing. Only the stream names the
+// dependencies, so the store can't be asked. With another wording, the transfer fails instead of beginning again.
+var missingDependency = regexp.MustCompile(`path '[^']+' (is not valid|does not exist in the)`)
+
 // importStream imports a part of the closure of path, and returns the paths in the stream, which it closes.
 func (b *Builder) importStream(ctx context.Context, path string, stream io.ReadCloser) ([]string, error) {
 	out, err := b.commandOutput(ctx, command{what: "the import of " + path, program: b.tools.store, args: []string{"--import"}, stdin: stream})
 
-	// Nix refuses a path whose dependency is missing.
-	if err != nil && strings.Contains(err.Error(), "' is not valid") {
+	if err != nil && missingDependency.MatchString(err.Error()) {
 		return nil, fmt.Errorf("%w: %w", nixstore.ErrIncomplete, err)
 	}
 	return strings.Fields(out), err

@@ -103,6 +103,7 @@ func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 		"GIT_ALLOW_PROTOCOL=file:http:https:ssh",
 		"GIT_HTTP_PROXY_AUTHMETHOD=basic",
 		"GIT_SSH_VARIANT=ssh",
+		"NIX_SENTRY_ENDPOINT=", // Determinate Nix would fail to read this from a file, and the message suggests a refused input
 		"BLIXARD_SELF=" + self,
 		// Nix can't create its sandbox under Landlock, and must not build without it.
 		"NIX_CONFIG=" + b.lookupEnv("NIX_CONFIG") + "\nsandbox-fallback = false",

@@ -118,6 +118,9 @@ func (t *stderrTail) endLine() {
 	}
 	t.part = t.part[:0]
 	t.dropped = false
+	if eval.IsNoise(line) {
+		return
+	}
 
 	if t.log != nil {
 		t.log.writeLine(line)

@@ -91,11 +91,28 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 	return b.explainFailure(ctx, c, stderr, waitErr)
 }
 
+const (
+	// determinateReserveMiB is the address space that Determinate Nix reserves for the names of attributes, and hardly uses.
+	determinateReserveMiB = 1024
+	// determinateOutOfMemory is the exit code of Determinate Nix after a failed allocation. The others exit with 1.
+	determinateOutOfMemory = 12
+)
+
+func (b *Builder) isDeterminate() bool { return strings.Contains(b.version, "Determinate") }
+
 // supervisorCommand returns the command that runs c under a supervisor.
 func (b *Builder) supervisorCommand(ctx context.Context, c command) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
-	cmd.Args = append([]string{supervisorName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
 	cmd.Env = append(b.commandEnv(), c.env...)
+	addressSpaceMiB := c.memoryMiB
+	if c.memoryMiB > 0 {
+		// Nix reserves 384 MiB for its heap at the start, and Determinate Nix half of the free memory of the host.
+		cmd.Env = append(cmd.Env, fmt.Sprint("GC_INITIAL_HEAP_SIZE=", min(384, c.memoryMiB/4)<<20))
+		if b.isDeterminate() {
+			addressSpaceMiB += determinateReserveMiB
+		}
+	}
+	cmd.Args = append([]string{supervisorName, strconv.FormatUint(addressSpaceMiB, 10), c.program}, c.args...)
 	cmd.Dir = c.dir
 	if cmd.Dir == "" {
 		cmd.Dir = b.cfg.Dir
@@ -192,7 +209,8 @@ func (b *Builder) commandEnv() []string {
 	return append(env, b.cfg.Env...)
 }
 
-// These phrases in the output of Nix show that a resource is exhausted.
+// These phrases in the output of Nix, Determinate Nix and Lix show that a resource is exhausted. Without a match, the
+// error has the output itself.
 var (
 	// Nix reports a stack that can't grow as an overflow. For a real recursion it names its max-call-depth instead.
 	outOfMemoryPhrases = []string{"out of memory", "bad_alloc", "cannot allocate memory", "stack overflow (possible"}
@@ -216,8 +234,9 @@ func (b *Builder) explainFailure(ctx context.Context, c command, stderr *stderrT
 	}
 
 	code := exit.ExitCode()
+	lacksMemory := code == determinateOutOfMemory || stderr.containsAny(outOfMemoryPhrases...)
 	switch {
-	case c.memoryMiB > 0 && stderr.containsAny(outOfMemoryPhrases...):
+	case c.memoryMiB > 0 && lacksMemory:
 		return fmt.Errorf("%w: %s used more than %d MiB; make its imports smaller, or raise the limit of this host",
 			ErrMemory, c.what, c.memoryMiB)
 	case stderr.containsAny(diskFullPhrases...):

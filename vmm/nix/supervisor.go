@@ -85,13 +85,9 @@ func runSupervisor(memory string, argv []string) int {
 	}
 
 	cancelled := watchForCancel()
-	pid, err := startNix(program, argv)
+	pid, err := startNix(withMemoryLimit(limitMiB, append([]string{program}, argv[1:]...)))
 	if err != nil {
 		return failExec(fmt.Errorf("execute %s: %w", program, err))
-	}
-	if err := limitMemory(pid, limitMiB); err != nil {
-		_ = unix.Kill(pid, unix.SIGKILL)
-		return failExec(fmt.Errorf("limit its memory to %d MiB: %w", limitMiB, err))
 	}
 
 	var ended atomic.Bool
@@ -123,27 +119,27 @@ func watchForCancel() <-chan os.Signal {
 }
 
 // startNix starts nix as a child that does not outlive this thread, and returns its pid.
-func startNix(program string, argv []string) (int, error) {
+func startNix(argv []string) (int, error) {
 	// The child inherits the score, so the supervisor raises its own during the fork. Nix also runs if that fails.
 	const scoreFile = "/proc/self/oom_score_adj"
 	ownScore, _ := os.ReadFile(scoreFile)
 	_ = os.WriteFile(scoreFile, []byte(oomScoreAdj), 0)
 	defer func() { _ = os.WriteFile(scoreFile, ownScore, 0) }()
 
-	return syscall.ForkExec(program, argv, &syscall.ProcAttr{
+	return syscall.ForkExec(argv[0], argv, &syscall.ProcAttr{
 		Env:   os.Environ(),
 		Files: []uintptr{0, 1, 2},
 		Sys:   &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL},
 	})
 }
 
-// limitMemory limits the address space of a process, unless mib is 0.
-func limitMemory(pid int, mib uint64) error {
+// withMemoryLimit returns a command that runs argv with a limited address space, unless mib is 0. The limit must precede
+// the start of Nix, which since 2.36 reserves many gigabytes if it finds none.
+func withMemoryLimit(mib uint64, argv []string) []string {
 	if mib == 0 {
-		return nil
+		return argv
 	}
-	limit := unix.Rlimit{Cur: mib << 20, Max: mib << 20}
-	return unix.Prlimit(pid, unix.RLIMIT_AS, &limit, nil)
+	return append([]string{"/bin/sh", "-c", fmt.Sprintf(`ulimit -v %d && exec "$@"`, mib<<10), "sh"}, argv...)
 }
 
 // stopNix sends SIGTERM, and after stopGrace SIGKILL.

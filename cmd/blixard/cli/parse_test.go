@@ -67,6 +67,16 @@ func fakeInstantiate(t *testing.T, script string) *nixsyntax.Parser {
 	return nixsyntax.FindParser(filepath.Join(dir, "nix"), slog.New(slog.DiscardHandler))
 }
 
+func TestParserWorksWithDeterminateNixAndLix(t *testing.T) {
+	parser := fakeInstantiate(t, `[ -n "$GC_INITIAL_HEAP_SIZE" ] || { echo 'error: allocating arena using mmap' >&2; exit 1; }
+		printf 'warning: a deprecated form\n  at %s:1:1:\nerror: syntax error\n  at %s:2:3:\n' "$2" "$2" >&2; exit 1`)
+
+	err := parser.Check(t.Context(), inlineSpec("{ }"))
+	if d, _ := apierr.Refused(err); d.GetMessage() != "line 2, column 3: syntax error" {
+		t.Error(err)
+	}
+}
+
 func TestParserIsBounded(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	// A broken Nix does not cause a rejection.

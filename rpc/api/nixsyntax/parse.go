@@ -160,6 +160,7 @@ func (p *Parser) command(ctx context.Context, dir string, paths []string) *exec.
 		"NIX_STATE_DIR=" + dir,
 		"NIX_CONFIG=store = dummy://\nsubstituters =\n",
 		"LC_ALL=C.UTF-8",
+		"GC_INITIAL_HEAP_SIZE=32M", // Determinate Nix would reserve half of the free memory, besides 1 GiB for names
 	}
 	cmd.WaitDelay = time.Second
 	return cmd
@@ -171,7 +172,7 @@ var errorPosition = regexp.MustCompile(`(?m)^ *at (/.*):([0-9]+):([0-9]+):$`)
 // readSyntaxError parses the output of Nix, and returns nil unless the error is in a file below dir.
 func readSyntaxError(output, dir string) *Error {
 	_, report, found := strings.Cut(output, "error:")
-	position := errorPosition.FindStringSubmatch(output)
+	position := errorPosition.FindStringSubmatch(report) // the warnings of Lix have positions, too
 	if !found || position == nil {
 		return nil
 	}

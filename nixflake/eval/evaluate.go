@@ -411,4 +411,3 @@ func (e *evaluation) findVM(ctx context.Context, name string, path []string) (*b
 	}
 	return nil, firstFailure
 }
-

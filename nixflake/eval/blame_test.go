@@ -30,9 +30,10 @@ func TestFailureOfBlixardsModulesIsBlamedOnThem(t *testing.T) {
 		unsupported = system (vm 1) { config.microvm = (vm 1).config.microvm // { user = "me"; }; };
 		ownAssertion = vm 1 // { extendModules = { modules }: withAssertionIn (toString (builtins.elemAt modules 2)); };
 		otherAssertion = system (vm 1) (withAssertionIn "/nixpkgs/module.nix");
-		moduleOurs = removed // { blixardEmptyGuests = { plain = vm 1; withModules = removed; }; };
 		moduleTheirs = typo // { blixardEmptyGuests = { plain = vm 1; withModules = vm 1; }; };
 	};
+	blixard.vms.moduleOurs.systems.` + system + ` = let removed = { config = throw "the option was removed"; }; in
+		removed // { blixardEmptyGuests = { plain = vm 1; withModules = removed; }; };
 	blixard.vms.option.priority = throw "a wrong priority";`)
 
 	for name, c := range map[string]struct {

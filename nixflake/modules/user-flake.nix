@@ -143,9 +143,11 @@ in
   # returns true and the second one fails. A system of flake-module.nix can't do without Blixard's modules, so its
   # empty guests take its place.
   worksWithoutModules = { path, system, ... }:
-    let inherit (locate path system) found options ignored; in
-    found != null && ! isPackage found
-    && deepSeq [ options ignored (hostSystemOf found) (found.blixardEmptyGuests.plain or found).config.microvm.declaredRunner.drvPath ] true;
+    let
+      inherit (locate path system) found options ignored;
+      plain = found.blixardEmptyGuests.plain or found;
+    in
+    found != null && ! isPackage found && deepSeq [ options ignored (hostSystemOf plain) plain.config.microvm.declaredRunner.drvPath ] true;
 
   tryWithModules = { path, system, imports }:
     let

@@ -77,7 +77,8 @@ func TestChangeOfAnOverrideDoesNotPoisonTheCache(t *testing.T) {
 	m.plan(m.repo)
 
 	m.around = nil
-	if got, want := m.derivationOfWeb(m.repo), m.sh(nixEvalWeb+" --override-input lib '../my lib'"); got != want {
+	want := m.sh(nixEvalWeb + " --override-input lib '../my lib'")
+	if got := m.derivationOfWeb(m.repo); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
@@ -123,7 +124,8 @@ func TestOverrideReplacesANestedSourceThatIsGone(t *testing.T) {
 	m.sh("mkdir ../data ../new; echo old >../data/file; echo new >../new/file; git add .; nix flake lock; rm -r ../data; nix-store --gc")
 
 	m.Flags.Overrides = map[string]string{"lib/data": m.dir + "/new"}
-	if got, want := m.derivationOfWeb(m.repo), m.sh(nixEvalWeb+" --override-input lib/data path:"+m.dir+"/new"); got != want {
+	want := m.sh(nixEvalWeb + " --override-input lib/data path:" + m.dir + "/new")
+	if got := m.derivationOfWeb(m.repo); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

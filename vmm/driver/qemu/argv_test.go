@@ -86,7 +86,7 @@ func TestCommandLineHasInterfaces(t *testing.T) {
 	line := strings.Join(argv, " ")
 	for _, want := range []string{
 		"-netdev stream,id=n0,server=on,addr.type=unix,addr.path=/r/a,,b/net0 -device virtio-net-device,netdev=n0,mac=02:00:00:00:00:0a,host_mtu=1420 ",
-		"-netdev tap,id=n1,ifname=t1,script=no,downscript=no -device virtio-net-device,netdev=n1,mac=02:00:00:00:00:0b ",
+		"-netdev tap,id=n1,ifname=t1,script=,downscript= -device virtio-net-device,netdev=n1,mac=02:00:00:00:00:0b ",
 		"ip=10.211.0.5::10.211.0.1:255.255.252.0:web:eth0:off:10.211.0.1 ifname=eth0:02:00:00:00:00:0a blixard.routed=eth0,fd00::5/64,shop ifname=eth1:",
 	} {
 		if !strings.Contains(line, want) {
@@ -167,6 +167,24 @@ func TestCommandLineHasShares(t *testing.T) {
 	} {
 		if err != nil || !strings.Contains(line, want) {
 			t.Errorf("no %q in %s (%v)", want, line, err)
+		}
+	}
+}
+
+func TestMicrovmHasNoSGXWhereQEMUWouldAbort(t *testing.T) {
+	for version, want := range map[string]string{
+		"":                           "max,sgx=off",
+		"7.2.13 (Debian 1:7.2+dfsg)": "max,sgx=off",
+		"7.2.14":                     "max",
+		"8.2.2 (Debian 1:8.2.2+ds)":  "max,sgx=off",
+		"8.2.7":                      "max",
+		"9.0.2":                      "max,sgx=off",
+		"9.0.3":                      "max",
+		"11.1.2":                     "max",
+	} {
+		argv, err := Machine{Program: "q", Version: version, KVM: true}.buildArgv(drivertest.SampleBoot())
+		if line := strings.Join(argv, " "); err != nil || !strings.Contains(line, " -cpu "+want+" ") {
+			t.Errorf("QEMU %q lacks -cpu %s: %s (%v)", version, want, line, err)
 		}
 	}
 }

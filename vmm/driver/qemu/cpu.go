@@ -35,10 +35,26 @@ func (m Machine) cpuArg(b driver.Boot) string {
 	switch {
 	case b.CPUModel != "":
 		return CPUArg(b.CPUModel)
+	case m.KVM && !b.Q35 && mayAbortWithSGX(m.Version):
+		return "max,sgx=off"
 	case m.KVM:
 		return "max"
 	}
 	return emulatedCPU
+}
+
+// mayAbortWithSGX reports whether a version of QEMU, which may be unknown, aborts a microvm whose CPU has the host's SGX.
+// No guest has a use for SGX, because none gets memory for enclaves. But other versions keep the flag, since the saved
+// memory of their guests is valid only with the same CPU.
+func mayAbortWithSGX(version string) bool {
+	isBefore := func(other string) bool { return bootspec.CompareVersions(version, other) < 0 }
+	switch {
+	case isBefore("8"):
+		return isBefore("7.2.14")
+	case isBefore("9"):
+		return isBefore("8.2.7")
+	}
+	return isBefore("9.0.3")
 }
 
 // CPUs lists what QEMU can show a guest on this host.

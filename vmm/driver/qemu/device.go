@@ -30,7 +30,7 @@ func InterfaceArgs(pci bool, id string, nic network.NIC) []string {
 // netdevArg returns the value of QEMU's -netdev option.
 func netdevArg(nic network.NIC, id string) string {
 	if nic.Tap != "" {
-		return "tap,id=" + id + ",ifname=" + nic.Tap + ",script=no,downscript=no"
+		return "tap,id=" + id + ",ifname=" + nic.Tap + ",script=,downscript="
 	}
 	return "stream,id=" + id + ",server=on,addr.type=unix,addr.path=" + escapeCommas(nic.Socket)
 }

@@ -180,6 +180,7 @@ func (mon *Monitor) EndSend(stays bool) {
 // QueryVersion returns the version of the running QEMU, which may differ from the installed one, and whether it uses
 // KVM. A QEMU that would lose writes during a migration is an error.
 func (mon *Monitor) QueryVersion(ctx context.Context) (string, error) {
+	// QEMU 11.0 has deprecated query-kvm, but its successor query-accelerators needs 10.2.
 	var kvm struct {
 		Enabled bool `json:"enabled"`
 	}

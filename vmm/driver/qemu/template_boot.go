@@ -164,8 +164,7 @@ func (g *templateGuest) replaceBackends(argv []string) ([]string, error) {
 		var err error
 		switch argv[i] {
 		case "-qmp":
-			argv[i] = "-mon"
-			argv[i+1] = "chardev=qmp,mode=control"
+			argv[i+1] = "chardev:qmp"
 		case "-chardev":
 			argv[i+1], err = g.replaceChardev(argv[i+1])
 		case "-netdev":

@@ -41,7 +41,7 @@ func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd *
 		"-serial", "stdio",
 		"-M", microvmType,
 		"-accel", m.accelerator(),
-		"-cpu", "max",
+		"-cpu", m.cpuArg(driver.Boot{}),
 		"-m", "256",
 		"-kernel", pathOfFD(firstExtraFD),
 		"-initrd", pathOfFD(firstExtraFD+1),

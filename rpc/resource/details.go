@@ -49,6 +49,9 @@ func NodeDetails(facts *logv1.HostFacts) (notes []string) {
 
 	if facts.GetNix() {
 		notes = append(notes, "Nix can build NixOS VMs and flakes")
+		if facts.GetKvm().GetUsable() {
+			notes = append(notes, "NixOS VMs bring their own Firecracker, and that of nixpkgs has no seccomp filter")
+		}
 	} else {
 		notes = append(notes, "NixOS VMs and flakes can't be built: they need Nix, and serve --allow nix (see blixard doctor)")
 	}

@@ -134,11 +134,19 @@ var errJailerRequired = errors.New("the jailer of --jailer is not usable")
 // weaker than requested. So a configured jailer that is unusable is an error, and so is a test
 // without a result.
 func (h *Host) findJailer(ctx context.Context, found installedHypervisor) (jailer *firecracker.Jailer, why string, err error) {
+	// This reason comes before all others, because it is also the only report of a missing seccomp filter.
+	err = firecracker.CheckStatic(found.program)
 	if h.cfg.Jailer == noJailer {
-		return nil, "turned off by --jailer none", nil
+		why = "turned off by --jailer none"
+		if err != nil {
+			why += "; " + err.Error()
+		}
+		return nil, why, nil
 	}
 
-	jailer, err = h.checkJailer(ctx, found)
+	if err == nil {
+		jailer, err = h.checkJailer(ctx, found)
+	}
 	switch {
 	case err == nil:
 		return jailer, "", nil
@@ -161,7 +169,7 @@ func (h *Host) checkJailer(ctx context.Context, found installedHypervisor) (*fir
 		return nil, errors.New("the daemon can't create PID namespaces")
 	}
 
-	jailer, err := firecracker.OpenJailer(ctx, cmp.Or(h.cfg.Jailer, "jailer"), found.program, found.version)
+	jailer, err := firecracker.OpenJailer(ctx, cmp.Or(h.cfg.Jailer, "jailer"), found.version)
 	if err != nil {
 		return nil, err
 	}

@@ -207,6 +207,8 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 		{testUsers, firecracker, older, `has version "1.7.0"`},
 		{testUsers, firecracker, unable, "can't create a jail on this host: exit status 1: Failed to pivot root"},
 		{testUsers, dynamic, dynamic, "linked dynamically"},
+		{"", dynamic, jailer + "-not", "no seccomp filter"},
+		{testUsers, dynamic, noJailer, "has no seccomp filter"},
 	} {
 		t.Run(c.why, func(t *testing.T) {
 			cfg := base

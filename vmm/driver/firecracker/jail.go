@@ -16,8 +16,8 @@ import (
 // Jailer is the installed jailer of Firecracker.
 type Jailer struct{ Program, Version string }
 
-// OpenJailer returns the jailer with a name or path, if it fits the installed Firecracker.
-func OpenJailer(ctx context.Context, name, firecracker, version string) (*Jailer, error) {
+// OpenJailer returns the jailer with a name or path, if it has the version of the installed Firecracker.
+func OpenJailer(ctx context.Context, name, version string) (*Jailer, error) {
 	program, jailerVersion, err := driver.FindProgram(ctx, name)
 	if _, isMissing := errors.AsType[*exec.Error](err); isMissing {
 		return nil, fmt.Errorf("%w: install the jailer of Firecracker's release", err)
@@ -30,7 +30,7 @@ func OpenJailer(ctx context.Context, name, firecracker, version string) (*Jailer
 	if jailerVersion != version {
 		return nil, fmt.Errorf("%s has version %q, and Firecracker has %s: install both from one release", program, jailerVersion, version)
 	}
-	return &Jailer{Program: program, Version: version}, checkStatic(firecracker)
+	return &Jailer{Program: program, Version: version}, nil
 }
 
 // TestArgv returns a command line that makes Firecracker print its version in a jail. The directory
@@ -40,8 +40,9 @@ func (r *Jailer) TestArgv(dir driver.Dir, firecracker string) ([]string, error) 
 	return r.buildArgv(&jail{dir: dir}, firecracker, "--version")
 }
 
-// checkStatic returns an error if a program is dynamically linked, because a jail has no libraries.
-func checkStatic(program string) error {
+// CheckStatic returns an error if Firecracker is dynamically linked, as that of nixpkgs is. Such a build can't run in a
+// jail, which has no libraries. Its seccomp filter is empty too, because Firecracker has one only for the static target.
+func CheckStatic(program string) error {
 	f, err := elf.Open(program)
 	if err != nil {
 		return fmt.Errorf("%s: %w", program, err)
@@ -50,7 +51,8 @@ func checkStatic(program string) error {
 
 	for _, segment := range f.Progs {
 		if segment.Type == elf.PT_INTERP {
-			return fmt.Errorf("%s is linked dynamically, and a jail has no libraries: install the static program of Firecracker's release", program)
+			return fmt.Errorf("%s is linked dynamically, so it has no seccomp filter either: "+
+				"install the static program of Firecracker's release", program)
 		}
 	}
 	return nil

@@ -34,6 +34,16 @@ let
       };
     shared-keys.facts = config: _: { "sshd keeps the key in its share" = ! hasOurKey config; };
 
+    sops.module = { imports = [ "${sops-nix}/modules/sops" ]; sops = { secrets.token.sopsFile = ./guests.nix; validateSopsFiles = false; }; };
+    sops.facts = config: _:
+      let
+        restoresAfterSops = script: builtins.match ".*/bin/sops-install-secrets .*-blixard-restore-secrets.*" script != null;
+      in
+      {
+        "an activation restores the cluster's secrets" = restoresAfterSops config.system.activationScripts.script;
+        "so does a dry one" = restoresAfterSops config.system.dryActivationScript;
+      };
+
     emulated-cpu.module = {
       imports = lib.optional hasScriptedInitrd { boot.initrd.systemd.enable = false; };
       microvm = { cpu = "max"; optimize.enable = false; };
@@ -148,11 +158,16 @@ let
       imports = map (file: "${modules}/${file}.nix")
         [ "core/microvm" "core/storage" "profiles/container" "profiles/database" "profiles/monitoring" "profiles/webserver" ];
       blixard.vm.hypervisor = "qemu";
-      blixard.profiles = { database.backup = true; webserver = { tls = true; hostName = "example.org"; }; };
+      blixard.profiles = {
+        database = { backup = true; databases = [ "app" ]; passwordFiles.app = "/run/secrets/app"; };
+        webserver = { tls = true; hostName = "example.org"; };
+      };
       security.acme = { acceptTerms = true; defaults.email = "admin@example.org"; };
     };
     profiles.facts = config: _: {
       "the certificates are on a volume" = lib.hasPrefix "/var/www/" config.fileSystems."/var/lib/acme".device or "";
+      "Grafana has no known password" = lib.hasPrefix "$__file{/var/" config.services.grafana.settings.security.admin_password;
+      "the database gets its password" = lib.hasInfix "/run/secrets/app" config.systemd.services.postgresql-passwords.script or "";
       "an empty web server gets a page" = lib.hasInfix "/var/www/html/index.html" config.systemd.services.nginx-first-page.script or "";
     };
   };

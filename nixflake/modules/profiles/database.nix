@@ -32,6 +32,16 @@ in
       example = [ "app" ];
       description = "Databases to create, each with an owner of the same name.";
     };
+    passwordFiles = mkOption {
+      # A path of Nix would copy the password into the store, which each user can read.
+      type = types.attrsOf (types.strMatching "/.*" // { description = "absolute path in the guest, as a string"; });
+      default = { };
+      example = { app = "/run/secrets/app-password"; };
+      description = ''
+        For each role, the file of the guest with its password, such as a secret of Blixard, sops-nix or agenix.
+        The passwords are set at each start of the server. A role without one can't log in over the network.
+      '';
+    };
     port = mkOption {
       type = types.port;
       default = 5432;
@@ -75,6 +85,37 @@ in
           shared_buffers = mkDefault "${toString (lib.max 32 (memory / 4))}MB";
           effective_cache_size = mkDefault "${toString (lib.max 64 (memory / 2))}MB";
         };
+      };
+
+      systemd.services.postgresql-passwords = lib.mkIf (cfg.passwordFiles != { }) {
+        description = "Passwords of PostgreSQL's roles";
+        wantedBy = [ "postgresql.service" ];
+        partOf = [ "postgresql.service" ];
+        # Since NixOS 25.11, the second unit creates the roles, and clients wait for the target.
+        after = [ "postgresql.service" "postgresql-setup.service" ];
+        before = [ "postgresql.target" ];
+        path = [ config.services.postgresql.package pkgs.util-linux ];
+        environment.PGPORT = toString config.services.postgresql.settings.port;
+        serviceConfig = { Type = "oneshot"; RemainAfterExit = true; };
+        script = ''
+          set_password() {
+            local role=$1 file=$2 password=
+
+            # The secrets of the cluster arrive during the boot. blixard-secrets.service would never start in a VM without any.
+            until [ -e "$file" ] || ((SECONDS >= 120)); do sleep 1; done
+            [ -e "$file" ] || { echo "$file, the password of $role, does not exist" >&2; exit 1; }
+            IFS= read -r password <"$file" || true # the file may lack a final newline
+            password=''${password#$'\xef\xbb\xbf'}
+            password=''${password%$'\r'}
+            [ -n "$password" ] || { echo "the first line of $file, the password of $role, is empty" >&2; exit 1; }
+
+            # psql sends only a hash, so the password is in no log and no command line.
+            printf '%s\n' "$password" "$password" |
+              setpriv --reuid=postgres --regid=postgres --init-groups psql --no-psqlrc --dbname=postgres --command="\\password \"''${role//\"/\"\"}\""
+          }
+          cd /
+          ${lib.concatLines (lib.mapAttrsToList (role: file: "set_password ${lib.escapeShellArgs [ role file ]}") cfg.passwordFiles)}
+        '';
       };
 
       services.postgresqlBackup = lib.mkIf cfg.backup {

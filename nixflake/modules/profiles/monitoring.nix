@@ -9,6 +9,7 @@ let
     size = 4096;
   };
   secret = "/var/lib/monitoring/grafana-secret";
+  password = "/var/lib/monitoring/grafana-password";
 in
 {
   _class = "nixos";
@@ -38,7 +39,7 @@ in
     grafanaPort = mkOption {
       type = types.port;
       default = 3000;
-      description = "Port of Grafana. Its first login is admin, admin.";
+      description = "Port of Grafana. The first password of its user admin is random, and is in the guest's file `${password}`.";
     };
     openFirewall = mkOption {
       type = types.bool;
@@ -77,6 +78,7 @@ in
           analytics.reporting_enabled = mkDefault false;
           # Made at the first boot, below: never in the store.
           security.secret_key = mkDefault "$__file{${secret}}";
+          security.admin_password = mkDefault "$__file{${password}}";
         };
         provision.enable = mkDefault true;
         provision.datasources.settings.datasources = [
@@ -91,20 +93,34 @@ in
 
       systemd.tmpfiles.rules = [ "d /var/lib/monitoring 0755 root root -" ];
       systemd.services.grafana-secret = {
-        description = "Grafana's secret key, made once";
+        description = "Grafana's secret key and first password";
         requiredBy = [ "grafana.service" ];
         before = [ "grafana.service" ];
-        unitConfig = {
-          RequiresMountsFor = "/var/lib/monitoring";
-          ConditionPathExists = "!${secret}";
-        };
+        unitConfig.RequiresMountsFor = "/var/lib/monitoring";
         serviceConfig.Type = "oneshot";
+        path = [ pkgs.openssl pkgs.sqlite ];
         script = ''
           umask 077
-          ${lib.getExe' pkgs.coreutils "head"} -c 32 /dev/urandom | ${lib.getExe' pkgs.coreutils "base64"} > ${secret}.new
-          ${lib.getExe' pkgs.coreutils "chown"} grafana ${secret}.new
-          ${lib.getExe' pkgs.coreutils "sync"} ${secret}.new
-          ${lib.getExe' pkgs.coreutils "mv"} ${secret}.new ${secret}
+          for file in ${secret} ${password}; do
+            [ ! -e "$file" ] || continue
+            openssl rand -hex 24 >"$file.new"
+            chown grafana "$file.new"
+            sync "$file.new"
+            mv "$file.new" "$file"
+          done
+
+          # Grafana reads admin_password only when it creates its database, so an existing one may still accept "admin".
+          # A password that a user has chosen has another hash, and stays.
+          database=${lib.escapeShellArg config.services.grafana.settings.database.path}
+          [ -e "$database" ] || exit 0
+          hash_with_salt() {
+            openssl kdf -keylen 50 -kdfopt digest:SHA256 -kdfopt iter:10000 -kdfopt "pass:$1" -kdfopt "salt:$salt" PBKDF2 | tr -d ':\n' | tr A-F a-f
+          }
+          query() { sqlite3 -cmd '.timeout 30000' "$database" "$1"; }
+          [ -n "$(query "SELECT name FROM sqlite_master WHERE name = 'user'")" ] || exit 0
+          salt=$(query "SELECT salt FROM user WHERE id = 1")
+          [ -n "$salt" ] || exit 0
+          query "UPDATE user SET password = '$(hash_with_salt "$(<${password})")' WHERE id = 1 AND password = '$(hash_with_salt admin)'"
         '';
       };
 

@@ -81,6 +81,7 @@ func TestMatrixGuests(t *testing.T) {
 		"odd-firecracker": {memoryMiB: 512, socket: "control.socket", volumes: 1},
 		"no-erofs":        {memoryMiB: 512, asksForKVM: true},
 		"shared-keys":     {memoryMiB: 512, asksForKVM: true, paths: []string{"/srv/etc/ssh"}, hostShares: []string{"/srv/etc/ssh"}},
+		"sops":            {memoryMiB: 512, asksForKVM: true},
 		"direct-volume":   {memoryMiB: 512, asksForKVM: true, bypassesCache: true, volumes: 1},
 		"emulated-cpu":    {memoryMiB: 512},
 		"uplinks":         {memoryMiB: 512, asksForKVM: true, links: []string{"eth1", "br0"}},

@@ -32,6 +32,7 @@ type Config struct {
 	PCIDevices        []string `json:"pci_devices"`
 	Ports             []port   `json:"ports"`
 	SharesStore       bool     `json:"shares_store"`
+	WithoutPreStart   bool     `json:"without_pre_start"` // for the FlakeVM; the cluster doesn't store it
 
 	Activation *blixardv1.MicrovmActivation `json:"activation"`
 }

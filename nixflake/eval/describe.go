@@ -127,6 +127,7 @@ func (d *describedVM) record(name, key string, flake *blixardv1.Flake) (*blixard
 	if err != nil {
 		return nil, &Error{What: fmt.Sprintf("the VM %s: %v", name, err), Next: "correct the flake, or leave the VM out of a deploy with --skip " + name}
 	}
+	vm.WithoutPreStart = d.Config != nil && d.Config.WithoutPreStart
 	flake.Config = config
 	flake.Derivation = d.Derivation
 	flake.StorePath = d.StorePath

@@ -59,7 +59,12 @@ let
 in
 {
   runner = unlessRefused microvm.declaredRunner;
-  config = unlessRefused (import ./config.nix { inherit microvm imported; } // { activation = import ./activation.nix extended; });
+  config = unlessRefused (import ./config.nix { inherit microvm imported; } // {
+    activation = import ./activation.nix extended;
+    # The value of the option also has Blixard's lines, which its definitions lack.
+    without_pre_start = builtins.all (text: builtins.match "[[:space:]]*" text != null)
+      configuration.options.microvm.preStart.definitions or [ microvm.preStart or "" ];
+  });
   # Blixard rejects the guest on purpose, so a failure of the other two is not a fault of its modules.
   isRefused = reasons != [ ] || failsOwnAssertion;
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 
 	"connectrpc.com/connect"
 
@@ -125,11 +126,20 @@ func Plan(ctx context.Context, api client.API, project *rollout.Project, o rollo
 		return nil, err
 	}
 
-	p, err := rollout.NewPlan(project, cluster, o)
-	if err != nil {
-		return nil, err
+	planVMs := func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) { return try(ctx, api, req) }
+	o.RejectedCopies = map[string]string{}
+
+	// Each further round takes the default copies from at least one service, so the loop ends.
+	for {
+		p, err := rollout.NewPlan(project, cluster, o)
+		if err != nil {
+			return nil, err
+		}
+		if err := p.Rehearse(planVMs); err != nil || len(p.RejectedCopies) == 0 {
+			return p, err
+		}
+		maps.Copy(o.RejectedCopies, p.RejectedCopies)
 	}
-	return p, p.Rehearse(func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) { return try(ctx, api, req) })
 }
 
 // AwaitedOperation describes an operation under way that blocks the result of [Plan], and that ends by itself.

@@ -108,3 +108,22 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 		return nil
 	})
 }
+
+// The cluster's own rehearsal decides whether a new VM gets copies by default, and a refusal never stops the deploy.
+func TestPlanOfAFlakeHasCopiesByDefault(t *testing.T) {
+	if os.Geteuid() != 0 || !fileExists(fusedisk.Device) {
+		t.Skip("the test needs root and FUSE")
+	}
+	t.Parallel()
+	c := startNixCluster(t, 3)
+	const volume = `{ image = "data.img"; size = 16; fsType = "raw"; }`
+	flake := c.projectFlake(guestLine("plain", "", `volumes = [ `+volume+` ];`)+
+		guestLine("scripted", "", `volumes = [ `+volume+` ]; preStart = "touch key";`)+
+		guestLine("given", "", `volumes = [ `+volume+` { image = "given.img"; size = 16; autoCreate = false; } ];`), sleepingLines...)
+
+	c.mustPrint([]string{
+		"plain survives the loss of a host: it restarts elsewhere, because its data are on 2 hosts",
+		"scripted keeps its data on one host, because it has a microvm.preStart",
+		"given keeps its data on one host, because", "given.img",
+	}, "deploy", "--dry-run", flake)
+}

@@ -81,7 +81,7 @@ in
   onHostLoss = optional (types.enum [ "wait" "replace" ]) "Whether the VM stays on a lost host, or starts elsewhere with new disks (default wait, without copies).";
   onLeaseEnd = optional (types.enum [ "suspend" "kill" ]) "What happens to the VM when its host has lost the servers for a whole lease (default suspend).";
   cpuModel = optional types.str "QEMU's CPU model, such as EPYC-v3,+ibpb, for live moves between different CPUs. It replaces microvm.cpu (default: the host's CPU).";
-  copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged, or the cluster's default-copies).";
+  copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged; for a new VM on three machines 2, or the cluster's default-copies).";
   backup = optional types.str "When the VM is backed up: off, hourly, daily, weekly, 03:00, sun 03:00 or every 6h (default: the cluster's schedule).";
   backupSystem = optional types.bool "Whether backups contain the built system (default true). Without it, a restore needs the flake or a binary cache.";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";

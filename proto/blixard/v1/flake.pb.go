@@ -485,8 +485,10 @@ type FlakeVM struct {
 	Warnings []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The option failureAction of blixard.vms.
 	FailureAction FailureAction `protobuf:"varint,20,opt,name=failure_action,json=failureAction,proto3,enum=blixard.v1.FailureAction" json:"failure_action,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The evaluation has shown that microvm.preStart is empty, so the runner writes no files that copies would lack.
+	WithoutPreStart bool `protobuf:"varint,21,opt,name=without_pre_start,json=withoutPreStart,proto3" json:"without_pre_start,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *FlakeVM) Reset() {
@@ -587,6 +589,13 @@ func (x *FlakeVM) GetFailureAction() FailureAction {
 		return x.FailureAction
 	}
 	return FailureAction_FAILURE_ACTION_UNSPECIFIED
+}
+
+func (x *FlakeVM) GetWithoutPreStart() bool {
+	if x != nil {
+		return x.WithoutPreStart
+	}
+	return false
 }
 
 type FindMissingPathsRequest struct {
@@ -1051,7 +1060,7 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
 	"\fmay_have_vms\x18\x03 \x01(\bR\n" +
-	"mayHaveVms\"\xf7\x02\n" +
+	"mayHaveVms\"\xa3\x03\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
@@ -1063,7 +1072,8 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\aoptions\x18\a \x03(\tR\aoptions\x12\x18\n" +
 	"\aignored\x18\b \x03(\tR\aignored\x12\x1a\n" +
 	"\bwarnings\x18\t \x03(\tR\bwarnings\x12@\n" +
-	"\x0efailure_action\x18\x14 \x01(\x0e2\x19.blixard.v1.FailureActionR\rfailureActionB\v\n" +
+	"\x0efailure_action\x18\x14 \x01(\x0e2\x19.blixard.v1.FailureActionR\rfailureAction\x12*\n" +
+	"\x11without_pre_start\x18\x15 \x01(\bR\x0fwithoutPreStartB\v\n" +
 	"\t_replicas\"\xcb\x01\n" +
 	"\x17FindMissingPathsRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12J\n" +

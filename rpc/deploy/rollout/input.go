@@ -48,8 +48,9 @@ type Service struct {
 	DependsOn []Dependency
 	Update    UpdateConfig
 	TakeOver  *blixardv1.TakeOver
-	// BuildInputs are as in FlakeVM.
-	BuildInputs []string
+	// BuildInputs and WithoutPreStart are as in FlakeVM.
+	BuildInputs     []string
+	WithoutPreStart bool
 	// Recreate defines when the VMs of a container image get a new writable layer, besides with another image.
 	Recreate RecreatePolicy
 	// Growth is nil unless the service is from a compose file.
@@ -155,6 +156,8 @@ type Options struct {
 	KeepDirectories bool
 	// CopyCount replaces the number of copies of each service with data, unless it is 0. A VM that can't have them is refused.
 	CopyCount uint32
+	// RejectedCopies has the NixOS services that get no copies by default, each with the reason as a clause.
+	RejectedCopies map[string]string
 	// DefaultMemory replaces Growth.DefaultMemory of each service, unless it is zero.
 	DefaultMemory MemoryRange
 	// ReuseOriginals are the imported paths that VMs may use again: see CreateVMRequest.

@@ -35,6 +35,9 @@ type Plan struct {
 	OneOffContainer string
 	// BackupVMs and BackupVolumes have the data that the caller must save for Options.Backup.
 	BackupVMs, BackupVolumes []string
+	// RejectedCopies is the value of Options.RejectedCopies for another plan. If it is not empty after [Plan.Rehearse],
+	// the caller must use that plan instead.
+	RejectedCopies map[string]string
 
 	sets     []*serviceSet
 	moved    []*Change // in the order of their moves
@@ -104,6 +107,8 @@ type Change struct {
 	wakes  bool   // the restart is the start of an ended VM
 	record Record // to be stored
 	target uint32 // the generation for Options.Rollback
+
+	hasDefaultCopies bool // see defaultNixOSCopies
 
 	container    *blixardv1.Container // in the spec of the pod
 	staysStopped bool                 // the VM or container is created, and not started

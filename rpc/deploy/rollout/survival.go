@@ -15,7 +15,7 @@ import (
 const (
 	// quorumMachines is the number of machines from which a cluster continues without one of them.
 	quorumMachines = 3
-	// defaultCopyCount is the least number of copies that the disks of a container image get in such a cluster.
+	// defaultCopyCount is the least number of copies that the disks of a container image or a NixOS VM get in such a cluster.
 	defaultCopyCount = 2
 
 	replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
@@ -56,7 +56,8 @@ func (p *Plan) countSuitableHosts(c *Change) int {
 	return len(filter(p.cluster.Nodes, isSuitable))
 }
 
-// setSurvival sets copies and on_host_loss where the source has none. Only container images get them without Options.Copies.
+// setSurvival sets copies and on_host_loss where the source has none. Without Options.CopyCount, container
+// images get both, and new NixOS VMs get copies.
 func (p *Plan) setSurvival(c *Change) {
 	p.chooseSurvival(c)
 	c.record.DeferredCopies = p.settleCopies(c)
@@ -132,10 +133,15 @@ func (p *Plan) chooseSurvival(c *Change) {
 
 	// A VM with data survives through copies.
 	standardCopyCount := min(max(defaultCopyCount, p.cluster.DefaultCopyCount), uint32(p.countSuitableHosts(c)))
-	survivesByDefault := RunsImages(spec) && spec.OnHostLoss == 0 && p.canFailOver()
+	followsDefaults := spec.OnHostLoss == 0 && p.canFailOver()
+	survivesByDefault := RunsImages(spec) && followsDefaults
 	if writesDisks(spec) {
-		if survivesByDefault && spec.Copies == 0 {
+		switch {
+		case !followsDefaults || spec.Copies != 0:
+		case survivesByDefault:
 			spec.Copies = standardCopyCount
+		default:
+			p.defaultNixOSCopies(c, standardCopyCount)
 		}
 		return
 	}

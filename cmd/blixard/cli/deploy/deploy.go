@@ -39,7 +39,7 @@ type Cmd struct {
 	Volumes  bool `help:"Also delete the project's unused volumes, and the disks of deleted VMs."`
 	cmdclient.PurgeFlag
 
-	Copies  *uint32           `placeholder:"N" help:"Number of hosts that keep the data of each service (default 2 for images on three machines)."`
+	Copies  *uint32           `placeholder:"N" help:"Number of hosts that keep the data of each service (default 2 on three machines)."`
 	Require map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
 	Only    []string          `placeholder:"NAME" help:"Deploy only this service, and leave the others as they are. Repeatable."`
 	Skip    []string          `placeholder:"NAME" help:"Leave this service as it is. Repeatable."`

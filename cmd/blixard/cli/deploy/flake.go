@@ -303,13 +303,14 @@ func (c *Cmd) addFlakeVM(cli *cmdclient.Client, src *source, flake *draft.Flake,
 	flake.WarnAboutVM(cli, vm, existing, c.TakeOver != "")
 	src.setFlakeOf(vm.Name, flake)
 	src.project.Services = append(src.project.Services, &rollout.Service{
-		Name:        vm.Name,
-		Spec:        vm.Spec,
-		Replicas:    vm.Replicas,
-		DependsOn:   rollout.DependenciesOf(vm),
-		Update:      rollout.UpdateConfig{OnFailure: vm.FailureAction},
-		BuildInputs: vm.BuildInputs,
-		TakeOver:    draft.ParseTakeOver(c.TakeOver, vm.Name),
+		Name:            vm.Name,
+		Spec:            vm.Spec,
+		Replicas:        vm.Replicas,
+		DependsOn:       rollout.DependenciesOf(vm),
+		Update:          rollout.UpdateConfig{OnFailure: vm.FailureAction},
+		BuildInputs:     vm.BuildInputs,
+		WithoutPreStart: vm.WithoutPreStart,
+		TakeOver:        draft.ParseTakeOver(c.TakeOver, vm.Name),
 	})
 	return nil
 }
@@ -321,8 +322,8 @@ func (src *source) setFlakeOf(service string, flake *draft.Flake) {
 	src.flakes[service] = flake
 }
 
-// evaluateFlakesOfFiles evaluates the flakes that spec files name, and returns the build inputs of their services.
-func (c *Cmd) evaluateFlakesOfFiles(cli *cmdclient.Client, src *source, existing map[string]*blixardv1.VM) (map[string][]string, error) {
+// evaluateFlakesOfFiles evaluates the flakes that spec files name, and returns the results by service.
+func (c *Cmd) evaluateFlakesOfFiles(cli *cmdclient.Client, src *source, existing map[string]*blixardv1.VM) (map[string]*blixardv1.FlakeVM, error) {
 	var drafts []*draft.VM
 	for _, service := range src.files.Services {
 		if service.Spec.GetFlake() != nil {
@@ -342,12 +343,12 @@ func (c *Cmd) evaluateFlakesOfFiles(cli *cmdclient.Client, src *source, existing
 		return nil, err
 	}
 
-	buildInputs := map[string][]string{}
+	evaluated := map[string]*blixardv1.FlakeVM{}
 	for _, d := range drafts {
 		src.setFlakeOf(d.Name, d.Flake)
-		buildInputs[d.Name] = d.BuildInputs
+		evaluated[d.Name] = d.FlakeVM
 	}
-	return buildInputs, nil
+	return evaluated, nil
 }
 
 // provideFlakes sends the hosts what they need for the builds of a plan. Other replicas fetch it from the first one's host.

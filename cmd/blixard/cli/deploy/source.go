@@ -391,7 +391,7 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 func (c *Cmd) resolveFiles(cli *cmdclient.Client, src *source, existing map[string]*blixardv1.VM) error {
 	files := src.files
 	files.Select(c.selects)
-	buildInputs, err := c.evaluateFlakesOfFiles(cli, src, existing)
+	evaluated, err := c.evaluateFlakesOfFiles(cli, src, existing)
 	if err != nil {
 		return err
 	}
@@ -413,7 +413,8 @@ func (c *Cmd) resolveFiles(cli *cmdclient.Client, src *source, existing map[stri
 
 	src.project = deploy.ProjectOf(files)
 	for _, service := range src.project.Services {
-		service.BuildInputs = buildInputs[service.Name]
+		service.BuildInputs = evaluated[service.Name].GetBuildInputs()
+		service.WithoutPreStart = evaluated[service.Name].GetWithoutPreStart()
 	}
 	return nil
 }

@@ -38,9 +38,9 @@ type VM struct {
 	FlakeOptions FlakeOptions
 	// KeepsOptions is set if the command is not meant to apply the options of blixard.vms.
 	KeepsOptions bool
-	// Flake and BuildInputs are set when the flake of the spec is evaluated.
-	Flake       *Flake
-	BuildInputs []string
+	// Flake and FlakeVM are set when the flake of the spec is evaluated.
+	Flake   *Flake
+	FlakeVM *blixardv1.FlakeVM
 
 	dir string // the base of relative paths; empty for the working directory
 	// evaluated is the flake from which the spec has its system, or nil if that is not known.

@@ -191,7 +191,7 @@ func evaluateBatch(cli *cmdclient.Client, flake *Flake, drafts []*VM) error {
 
 		d.Spec.Source = vm.Spec.Source
 		d.Flake = flake
-		d.BuildInputs = vm.BuildInputs
+		d.FlakeVM = vm
 		d.evaluated = proto.CloneOf(d.Spec.GetFlake())
 	}
 	return nil

@@ -89,7 +89,7 @@ in
           size = mkOption {
             type = types.ints.positive;
             example = 4096;
-            description = "Size in MiB. An existing volume is not resized.";
+            description = "Size in MiB. In a cluster, a larger size grows the volume at the next start.";
           };
         };
       };

@@ -25,7 +25,7 @@ type enableCmd struct {
 	CARoot      *string  `name:"ca-root" placeholder:"FILE" help:"Certificate that verifies the URL of a private CA." predictor:"file"`
 	Certificate []string `placeholder:"SECRET" help:"Secret with your own certificate and its key in PEM, or none. Repeatable; replaces all earlier ones."`
 
-	TrustedProxy []string `placeholder:"ADDRESS" help:"Address or range of a proxy whose X-Forwarded-* headers are true, or none. Repeatable; replaces all earlier ones."`
+	TrustedProxy []string `placeholder:"ADDRESS" help:"Address or range of a proxy whose X-Forwarded-* headers are trusted, or none. Repeatable; replaces all earlier ones."`
 	Secret       []string `placeholder:"SECRET" help:"Secret for the lines of a Caddyfile, as the file /run/secrets/SECRET, or none. Repeatable; replaces all earlier ones."`
 
 	SiteConfig   *string `placeholder:"FILE" help:"Lines of a Caddyfile for all HTTPS sites; an empty value removes them." predictor:"file"`

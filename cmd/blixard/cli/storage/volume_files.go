@@ -22,7 +22,7 @@ type volumeImportCmd struct {
 	From    string         `arg:"" help:"Directory, tar archive, docker:VOLUME, or - for standard input." predictor:"file"`
 	Replace bool           `help:"Delete the volume's files when all new ones have arrived."`
 	Size    *specfile.Size `placeholder:"SIZE" help:"Size of the volume (default: twice the files, and at least 20GiB)."`
-	Node    string         `placeholder:"NODE" help:"Host of the volume (default: that of other unused imports, or any)." predictor:"node"`
+	Node    string         `placeholder:"NODE" help:"Host of the volume (default: the node of your other imports)." predictor:"node"`
 	Project string         `placeholder:"NAME" help:"Project that the volume belongs to. Only admins can then use it."`
 }
 

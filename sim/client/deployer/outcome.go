@@ -189,10 +189,24 @@ func (d *Deploy) wrongSpec(vm *logv1.VM) string {
 		return "would lose its data with its host"
 	case copyCount != 0 && spec.Copies != copyCount:
 		return fmt.Sprintf("lacks its %d copies", copyCount)
+	case service == Nix && d.hidesSingleCopy(vm):
+		return "is new and has one copy, and the plan does not say why"
 	case service == Cache && spec.Volumes[0].Volume != cacheVolume(replicaOf(vm)):
 		return "lacks its own volume"
 	}
 	return ""
+}
+
+// hidesSingleCopy reports whether a new NixOS VM has silently missed the copies that it gets by default.
+func (d *Deploy) hidesSingleCopy(vm *logv1.VM) bool {
+	isNew := slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool { return c.Name == vm.Name && c.Create })
+	clusterDecides := d.conduct.before.Settings().GetDefaultCopies() > 1
+	if !isNew || d.hosts < 3 || d.Options.CopyCount != 0 || clusterDecides {
+		return false
+	}
+
+	explains := func(note string) bool { return strings.HasPrefix(note, Nix+" keeps its data on one host") }
+	return vm.Spec.Copies < 2 && !slices.ContainsFunc(d.plan.Notes, explains)
 }
 
 // wrongChange checks that "a changed secret updates its users", and that a dependency with restart restarts its dependents.

@@ -1,7 +1,7 @@
 # Adds Blixard's modules to a NixOS system with microvm.nix. Each of `imports` has a path, which is a share's
-# source or an absolute image, and the image of the volume that replaces it.
+# source or an absolute image, and the image of the volume that replaces it. `secrets` is that option of blixard.vms.
 # This file uses only builtins, because a flake may have no nixpkgs.
-{ name, configuration, imports ? [ ] }:
+{ name, configuration, imports ? [ ], secrets ? [ ] }:
 let
   inherit (builtins) any concatMap concatStringsSep elem filter;
   inherit (import ./mounts.nix) clean mountsOf;
@@ -49,7 +49,8 @@ let
   inherit (extended.config) microvm;
 
   reasons =
-    if configuration ? extendModules || imported == [ ] then import ./unsupported.nix microvm
+    if configuration ? extendModules || imported == [ ] then
+      import ./unsupported.nix microvm ++ import ./secret-conflicts.nix { inherit (extended) config; inherit secrets; }
     else [ "its configuration has no extendModules, so a share can't become a volume: use nixpkgs.lib.nixosSystem" ];
   unlessRefused = value: if reasons == [ ] then value else throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}";
 

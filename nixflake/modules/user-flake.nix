@@ -128,7 +128,7 @@ in
       inherit (locate path system) name entry found options ignored;
       guest =
         if isPackage found then { runner = found; config = null; }
-        else import ./guest.nix { inherit name imports; configuration = found; };
+        else import ./guest.nix { inherit name imports; configuration = found; secrets = options.secrets or [ ]; };
     in
     if found == null then kindOf [ ] entry
     else {

@@ -40,6 +40,7 @@ let
         restoresAfterSops = script: builtins.match ".*/bin/sops-install-secrets .*-blixard-restore-secrets.*" script != null;
       in
       {
+        "sops-nix finds the VM's key without sshd" = config.sops.age.sshKeyPaths == [ "/.host-key/ssh_host_ed25519_key" ];
         "an activation restores the cluster's secrets" = restoresAfterSops config.system.activationScripts.script;
         "so does a dry one" = restoresAfterSops config.system.dryActivationScript;
       };

@@ -19,6 +19,9 @@ let
     readOption original "environment.persistence" { } != { }
     || lib.any (m: lib.elem m.mountPoint [ "/" "/etc" "/etc/ssh" ]) (original.microvm.volumes ++ original.microvm.shares)
   );
+
+  # sops-nix has had its own keys in the option's default, and now defines them with mkDefault. This merges with both.
+  withKey = option: lib.mkDefault (option.default or [ ] ++ [ key ]);
 in
 {
   _class = "nixos";
@@ -55,8 +58,8 @@ in
     warnings = lib.optional (! hasKey) "VM ${config.networking.hostName}: erofs is blacklisted, so the guest does not get the key of 'blixard vm key'.";
   } // lib.optionalAttrs (options ? sops.age.sshKeyPaths) {
     # These can't depend on hasKey, because a guest may derive its shares from them. Both programs skip a missing key.
-    sops.age.sshKeyPaths = lib.mkOptionDefault [ key ];
+    sops.age.sshKeyPaths = withKey options.sops.age.sshKeyPaths;
   } // lib.optionalAttrs (options ? age.identityPaths) {
-    age.identityPaths = lib.mkOptionDefault [ key ];
+    age.identityPaths = withKey options.age.identityPaths;
   };
 }

@@ -26,10 +26,14 @@ func TestSecretMustNotHideAFileOfTheGuest(t *testing.T) {
 		"the same name, with a path": {sops, `[ { secret = "smtp"; path = "mail"; } ]`, ""},
 		"the same path":              {sops, `[ { secret = "key"; path = "/run/secrets/smtp"; } ]`, "at /run/secrets/smtp:"},
 		"a file as a directory":      {sops, `[ { secret = "key"; path = "smtp/key"; } ]`, "at /run/secrets/smtp/key:"},
-		"agenix in its own place":    {`age.secrets.smtp.path = "/run/agenix/smtp";`, `[ { secret = "smtp"; } ]`, ""},
-		"agenix in this directory":   {`age.secrets.smtp.path = "/run/secrets/smtp";`, `[ { secret = "smtp"; } ]`, "at /run/secrets/smtp:"},
-		"a share":                    {share, `[ { secret = "smtp"; } ]`, "the share or volume"},
-		"a share without secrets":    {share, `null`, ""},
+		"a template":                 {`sops.templates.env = { name = "env"; path = "/etc/env"; };`, `[ { secret = "key"; path = "rendered/env"; } ]`, "at /run/secrets/rendered/env:"},
+		"a secret for users": {
+			`sops.secrets.root = { name = "root"; path = "/run/secrets-for-users/root"; neededForUsers = true; };`, `[ { secret = "root"; } ]`, "",
+		},
+		"agenix in its own place":  {`age.secrets.smtp.path = "/run/agenix/smtp";`, `[ { secret = "smtp"; } ]`, ""},
+		"agenix in this directory": {`age.secrets.smtp.path = "/run/secrets/smtp";`, `[ { secret = "smtp"; } ]`, "at /run/secrets/smtp:"},
+		"a share":                  {share, `[ { secret = "smtp"; } ]`, "the share or volume"},
+		"a share without secrets":  {share, `null`, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var reasons []string

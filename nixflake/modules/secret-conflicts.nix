@@ -11,8 +11,10 @@ let
   names = filter isString (map nameOf (if isList secrets then secrets else [ ]));
   files = map (name: clean (if isAbsolute name then name else "${directory}/${name}")) names;
 
-  # sops-nix keeps each secret under its name, even if a link gives it another path.
-  ownFiles = concatMap (secret: [ "${directory}/${secret.name}" secret.path ]) (attrValues (readOption "sops.secrets" { }))
+  # sops-nix keeps each file under its name, even if a link gives it another path.
+  sopsFiles = option: directoryOf: concatMap (file: [ "${directoryOf file}/${file.name}" file.path ]) (attrValues (readOption option { }));
+  ownFiles = sopsFiles "sops.secrets" (secret: if secret.neededForUsers or false then "${directory}-for-users" else directory)
+    ++ sopsFiles "sops.templates" (_: "${directory}/rendered")
     ++ map (secret: secret.path) (attrValues (readOption "age.secrets" { }));
   collides = file: builtins.any (own: isWithin file (clean own) || isWithin (clean own) file) ownFiles;
 

@@ -317,7 +317,7 @@ func try(ctx context.Context, api client.API, req *blixardv1.PlanVMsRequest) (*b
 // Blocked returns the first VM of a service that the cluster would refuse, or has no host for. The result may be nil.
 func Blocked(g *rollout.Group) *rollout.Change {
 	for _, c := range g.VMs {
-		if c.Outcome.GetRefusal() != nil || c.Outcome.GetNoHostReason() != "" {
+		if c.IsBlocked() {
 			return c
 		}
 	}

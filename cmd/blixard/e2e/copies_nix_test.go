@@ -123,7 +123,7 @@ func TestPlanOfAFlakeHasCopiesByDefault(t *testing.T) {
 
 	c.mustPrint([]string{
 		"plain survives the loss of a host: it restarts elsewhere, because its data are on 2 hosts",
-		"scripted keeps its data on one host, because it has a microvm.preStart",
+		"scripted keeps its data on one host, because it may write other files in microvm.preStart",
 		"given keeps its data on one host, because", "given.img",
 	}, "deploy", "--dry-run", flake)
 }

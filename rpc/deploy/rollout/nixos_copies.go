@@ -1,7 +1,8 @@
 package rollout
 
 import (
-	"cmp"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/rehearse"
@@ -14,6 +15,9 @@ import (
 // the first plan simply asks for the copies. If the rehearsal rejects them, the caller plans again with
 // Options.RejectedCopies, because a default must never be the reason why a deploy fails.
 
+// preStartRisk is true even if an older node has evaluated the flake, and has not reported the option.
+const preStartRisk = "it may write other files in microvm.preStart, which a copy would lack"
+
 // defaultNixOSCopies gives a VM the standard number of copies if it is new, or notes why it gets only one.
 func (p *Plan) defaultNixOSCopies(c *Change, standard uint32) {
 	// With its own default, the cluster chooses the number when it creates the VM.
@@ -21,53 +25,84 @@ func (p *Plan) defaultNixOSCopies(c *Change, standard uint32) {
 		return
 	}
 
-	if why := cmp.Or(c.whyCopiesNeedConsent(), p.Options.RejectedCopies[c.group.Name]); why != "" {
-		addOnce(&p.Notes, "%s keeps its data on one host, because %s.", c.group.Name, why)
+	if why := c.whyCopiesNeedConsent(); why != "" {
+		p.noteOneCopy(c.group.Name, why)
 		return
 	}
-	c.Spec.Copies = standard
-	c.hasDefaultCopies = true
+	if p.Options.RejectedCopies[c.group.Name] == "" {
+		c.Spec.Copies = standard
+		c.hasDefaultCopies = true
+	}
+}
+
+func (p *Plan) noteOneCopy(service, why string) {
+	addOnce(&p.Notes, "%s keeps its data on one host, because %s.", service, why)
 }
 
 // whyCopiesNeedConsent returns why only the user can decide that a NixOS VM has copies, as a clause, or "".
 func (c *Change) whyCopiesNeedConsent() string {
-	const preStartRisk = ", whose files a copy would lack"
-	flake := c.Spec.GetFlake()
 	switch {
 	case c.group.TakeOver != nil:
 		return "a take-over begins with the disks of that host"
-	case len(flake.GetImports()) > 0:
+	case len(c.Spec.GetFlake().GetImports()) > 0:
 		return "its imports begin with the files of that host"
-	case flake.GetConfig() != nil && !c.group.WithoutPreStart:
-		return "it has a microvm.preStart" + preStartRisk
-	}
-
-	// Only a host evaluates the modules of a spec file.
-	for _, module := range c.Spec.GetNixos().GetModules() {
-		if module.GetFile() != nil || strings.Contains(module.GetInline(), "preStart") {
-			return "its modules may set microvm.preStart" + preStartRisk
-		}
+	case c.mayHavePreStart():
+		return preStartRisk
 	}
 	return ""
 }
 
-// noteRejectedCopies sets Plan.RejectedCopies from the outcomes of the VMs and the forecasts of a rehearsal.
-func (p *Plan) noteRejectedCopies(forecasts []*blixardv1.HostLossForecast) {
-	p.RejectedCopies = map[string]string{}
-	for _, c := range p.Changes() {
-		if !c.hasDefaultCopies {
-			continue
-		}
+func (c *Change) mayHavePreStart() bool {
+	if c.Spec.GetFlake().GetConfig() != nil {
+		return !c.group.WithoutPreStart
+	}
 
+	// Only a host evaluates the modules of a spec file.
+	return slices.ContainsFunc(c.Spec.GetNixos().GetModules(), func(module *blixardv1.NixosModule) bool {
+		return module.GetFile() != nil || strings.Contains(module.GetInline(), "preStart")
+	})
+}
+
+// notePreStartBesideCopies warns of a preStart in a deployed VM that keeps copies for which its source doesn't ask.
+func (p *Plan) notePreStartBesideCopies(c *Change) {
+	isAskedFor := c.group.Spec.Copies != 0 || p.Options.CopyCount != 0
+	if !c.Create && !isAskedFor && c.copyCount() > 1 && c.mayHavePreStart() {
+		addOnce(&p.Notes, "%s keeps its copies, but %s.", c.group.Name, preStartRisk)
+	}
+}
+
+// judgeDefaultCopies sets Plan.RejectedCopies from the outcomes of the VMs and the forecasts of a rehearsal.
+func (p *Plan) judgeDefaultCopies(forecasts []*blixardv1.HostLossForecast) {
+	p.RejectedCopies = map[string]string{}
+	withDefault := filter(p.Changes(), func(c *Change) bool { return c.hasDefaultCopies })
+	for _, c := range withDefault {
 		// The forecast counts each copy of a new VM as in sync, unless no host can take it.
 		forecast := find(forecasts, func(f *blixardv1.HostLossForecast) bool { return f.Vm == c.Name })
 		switch {
 		case c.isRefused():
 			p.RejectedCopies[c.group.Name] = "the cluster would refuse copies: " + c.Outcome.Refusal.Message
-		case c.Outcome.GetNoHostReason() != "":
+		case c.IsBlocked():
 			p.RejectedCopies[c.group.Name] = "no host could run it with copies: " + c.Outcome.NoHostReason
 		case forecast.GetReason() == string(rehearse.NoInSyncCopy):
 			p.RejectedCopies[c.group.Name] = "no other host can take a copy; that needs Nix, root, /dev/fuse and enough disk space"
 		}
 	}
+
+	// Only a plan that works without the copies shows that they were the obstacle.
+	blocked := find(p.Changes(), (*Change).IsBlocked)
+	if blocked == nil {
+		for _, service := range slices.Sorted(maps.Keys(p.Options.RejectedCopies)) {
+			p.noteOneCopy(service, p.Options.RejectedCopies[service])
+		}
+		return
+	}
+
+	// The mirror of one VM may have taken the space that another VM needs.
+	if len(p.RejectedCopies) == 0 && len(withDefault) > 0 && !blocked.isRefused() {
+		last := withDefault[len(withDefault)-1]
+		p.RejectedCopies[last.group.Name] = blocked.Name + " would find no host beside its copy"
+	}
 }
+
+// IsBlocked reports whether the rehearsal has refused a VM, or has found no host for it.
+func (c *Change) IsBlocked() bool { return c.isRefused() || c.Outcome.GetNoHostReason() != "" }

@@ -1,6 +1,8 @@
 package rollout
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -54,7 +56,7 @@ func TestNewNixOSVMGetsCopiesByDefault(t *testing.T) {
 			change: withModule(&blixardv1.NixosModule{Source: &blixardv1.NixosModule_FlakePart{FlakePart: "database"}}),
 		},
 		"a spec with a preStart": {
-			hosts: 3, note: "may set microvm.preStart",
+			hosts: 3, note: "microvm.preStart",
 			change: withModule(&blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: `{ microvm.preStart = "rm root.img"; }`}}),
 		},
 	} {
@@ -86,40 +88,84 @@ func TestDeployedNixOSVMKeepsItsNumberOfCopies(t *testing.T) {
 		project.Services[0].Spec.GetFlake().StorePath += "-next"
 		project.Services[0].WithoutPreStart = hostsAtFirst == 1
 
-		if copies := c.plan(project, Options{}).Changes()[0].Spec.Copies; copies != before {
+		p := c.plan(project, Options{})
+		if copies := p.Changes()[0].Spec.Copies; copies != before {
 			t.Errorf("a VM from a cluster of %d had %d copies, and gets %d", hostsAtFirst, before, copies)
+		}
+		if warns := strings.Contains(strings.Join(p.Notes, " "), "db keeps its copies, but"); warns != (before > 1) {
+			t.Errorf("a VM with %d copies has gained a preStart, and the notes are %q", before, p.Notes)
 		}
 	}
 }
 
-func TestRejectedDefaultCopiesAreDropped(t *testing.T) {
+// planUntilAccepted plans as deploy.Plan does. The cluster's answer for each VM depends on which VMs have copies.
+func planUntilAccepted(t *testing.T, services []*Service, answer func(vm string, hasCopies map[string]bool) (*blixardv1.VMOutcome, rehearse.Reason)) *Plan {
+	t.Helper()
+	c := newFake(t, 3)
+	options := Options{RejectedCopies: map[string]string{}}
+	for range len(services) + 1 {
+		p := c.plan(&Project{Services: services}, options)
+		err := p.Rehearse(func(req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) {
+			hasCopies := map[string]bool{}
+			for _, change := range req.Changes {
+				hasCopies[change.GetCreate().GetName()] = change.GetCreate().GetSpec().GetCopies() > 1
+			}
+
+			resp := &blixardv1.PlanVMsResponse{}
+			for _, change := range req.Changes {
+				outcome, loss := answer(change.GetCreate().GetName(), hasCopies)
+				resp.Outcomes = append(resp.Outcomes, outcome)
+				resp.HostLosses = append(resp.HostLosses, &blixardv1.HostLossForecast{Vm: change.GetCreate().GetName(), Reason: string(loss)})
+			}
+			return resp, nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(p.RejectedCopies) == 0 {
+			return p
+		}
+		maps.Copy(options.RejectedCopies, p.RejectedCopies)
+	}
+	t.Fatal("the planning does not end")
+	return nil
+}
+
+func TestDefaultCopiesNeverStopADeploy(t *testing.T) {
+	placed := &blixardv1.VMOutcome{Node: "n1"}
 	for why, test := range map[string]struct {
+		vm      string // gets the outcome and the forecast while db has copies
 		outcome *blixardv1.VMOutcome
 		loss    rehearse.Reason
 	}{
-		"a device":      {outcome: &blixardv1.VMOutcome{Refusal: &blixardv1.Error{Message: "a device"}}},
-		"lacks FUSE":    {outcome: &blixardv1.VMOutcome{NoHostReason: "n1 lacks FUSE"}},
-		"no other host": {outcome: &blixardv1.VMOutcome{Node: "n1"}, loss: rehearse.NoInSyncCopy},
+		"a device":               {vm: "db", outcome: &blixardv1.VMOutcome{Refusal: &blixardv1.Error{Message: "a device"}}},
+		"lacks FUSE":             {vm: "db", outcome: &blixardv1.VMOutcome{NoHostReason: "n1 lacks FUSE"}},
+		"no other host":          {vm: "db", outcome: placed, loss: rehearse.NoInSyncCopy},
+		"web would find no host": {vm: "web", outcome: &blixardv1.VMOutcome{NoHostReason: "no space"}},
 	} {
 		t.Run(why, func(t *testing.T) {
-			c := newFake(t, 3)
-			project := &Project{Services: []*Service{flakeWithData()}}
-			first := c.plan(project, Options{})
-			err := first.Rehearse(func(*blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) {
-				return &blixardv1.PlanVMsResponse{
-					Outcomes:   []*blixardv1.VMOutcome{test.outcome},
-					HostLosses: []*blixardv1.HostLossForecast{{Vm: "db", Reason: string(test.loss)}},
-				}, nil
+			services := []*Service{flakeWithData(), statelessWeb("1").Services[0]}
+			p := planUntilAccepted(t, services, func(vm string, hasCopies map[string]bool) (*blixardv1.VMOutcome, rehearse.Reason) {
+				if vm == test.vm && hasCopies["db"] {
+					return test.outcome, test.loss
+				}
+				return placed, ""
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
 
-			second := c.plan(project, Options{RejectedCopies: first.RejectedCopies})
-
-			if notes := strings.Join(second.Notes, "\n"); second.Changes()[0].Spec.Copies != 0 || !strings.Contains(notes, why) {
-				t.Errorf("the VM gets %d copies, with the notes %q", second.Changes()[0].Spec.Copies, notes)
+			notes := strings.Join(p.Notes, "\n")
+			if slices.ContainsFunc(p.Changes(), (*Change).IsBlocked) || !strings.Contains(notes, "db keeps its data on one host") || !strings.Contains(notes, why) {
+				t.Errorf("a VM is blocked, or the notes are wrong: %q", notes)
 			}
 		})
+	}
+}
+
+func TestCopiesAreNotBlamedForAnotherObstacle(t *testing.T) {
+	p := planUntilAccepted(t, []*Service{flakeWithData()}, func(string, map[string]bool) (*blixardv1.VMOutcome, rehearse.Reason) {
+		return &blixardv1.VMOutcome{NoHostReason: "too little memory"}, ""
+	})
+
+	if notes := strings.Join(p.Notes, "\n"); strings.Contains(notes, "keeps its data on one host") {
+		t.Errorf("the notes are %q", notes)
 	}
 }

@@ -59,7 +59,7 @@ func (p *Plan) Rehearse(planVMs func(*blixardv1.PlanVMsRequest) (*blixardv1.Plan
 		p.Notes = append(p.Notes, "A move resets the connections that a VM has opened to the outside; --skip leaves a service where it is.")
 	}
 
-	p.noteRejectedCopies(resp.HostLosses)
+	p.judgeDefaultCopies(resp.HostLosses)
 	p.setTies(resp.Ties)
 	p.noteSurvival(resp.HostLosses)
 	p.noteTies()

@@ -61,6 +61,7 @@ func (p *Plan) countSuitableHosts(c *Change) int {
 func (p *Plan) setSurvival(c *Change) {
 	p.chooseSurvival(c)
 	c.record.DeferredCopies = p.settleCopies(c)
+	p.notePreStartBesideCopies(c)
 }
 
 // settleCopies lowers the copies of a VM for a live share, or raises them again. It returns the number that remains

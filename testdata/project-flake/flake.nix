@@ -16,7 +16,7 @@
       expect = identities: sshdKey: { config, lib, ... }: {
         services.openssh.enable = true;
         assertions = [{
-          assertion = lib.elem key (identities config) && (lib.last config.services.openssh.hostKeys).path == sshdKey
+          assertion = lib.elem key (identities config) && (lib.findFirst (key: key.type == "ed25519") null config.services.openssh.hostKeys).path == sshdKey
             && (lib.last config.microvm.volumes).image == ".host-key.img";
           message = "the host key is not used";
         }];

@@ -45,7 +45,7 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB RAM, data on 2 hosts start on"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", `{ source = builtins.storeDir; }`))
 		r = watchRoamer(c.Cluster)
 	} else {
-		c.Must("--timeout", "300s", "deploy", "-y", flake("", ""))
+		c.Must("--timeout", "300s", "deploy", "-y", flake("copies = 1;", ""))
 		r = watchRoamer(c.Cluster)
 		r.awaitCounting(c.HostOf("roamer").Name)
 		c.mustPrint([]string{"roamer changed copies", "restart"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", ""))
@@ -124,6 +124,12 @@ func TestPlanOfAFlakeHasCopiesByDefault(t *testing.T) {
 	c.mustPrint([]string{
 		"plain survives the loss of a host: it restarts elsewhere, because its data are on 2 hosts",
 		"scripted keeps its data on one host, because it may write other files in microvm.preStart",
-		"given keeps its data on one host, because", "given.img",
+		"given is tied to its host by the use of given.img",
 	}, "deploy", "--dry-run", flake)
+
+	// Only the cluster's forecast shows that a mirror would find no host.
+	for _, node := range []string{"n2", "n3"} {
+		c.Must("node", "cordon", node)
+	}
+	c.mustPrint([]string{"plain keeps its data on one host, because no other host can take a copy"}, "deploy", "--dry-run", "--only", "plain", flake)
 }

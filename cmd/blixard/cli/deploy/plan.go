@@ -160,6 +160,10 @@ func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 		Next: "add a host, or ask for less of what is missing; each volume, and the files of each container, reserve a tenth of their size limit on disk",
 	}
 
+	if hypervisor := change.Spec.GetFlake().GetConfig().GetHypervisor(); hypervisor != 0 && hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+		f.Next = `add a host, or ask for less of what is missing; on hosts without KVM, the flake must choose the hypervisor "qemu"`
+	}
+
 	if refusal := change.Outcome.Refusal; refusal != nil {
 		f.Why = withPlace(src.keyOf(change, refusal.Field), refusal.Message)
 		f.Next = cmp.Or(refusal.Advice, "change the VM")

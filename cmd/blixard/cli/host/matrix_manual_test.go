@@ -55,7 +55,12 @@ func lockWithMatrix(t *testing.T, files map[string]string) (dir string) {
 			"microvm": matrixInput(t, "microvm"), "flake-parts": matrixInput(t, "flake-parts"),
 			"nixpkgs": nixpkgs, "microvm/nixpkgs": nixpkgs, "microvm/spectrum": nixpkgs, "flake-parts/nixpkgs-lib": nixpkgs,
 		} {
-			args = append(args, "--override-input", owner+input, "path:"+path)
+			// An input that follows another one must stay so, or the lock would count as outdated.
+			parent, rest, _ := strings.Cut(owner+input, "/")
+			child, _, _ := strings.Cut(rest, "/")
+			if !strings.Contains(files["flake.nix"], parent+".inputs."+child+".follows") {
+				args = append(args, "--override-input", owner+input, "path:"+path)
+			}
 		}
 	}
 	runMatrixNix(t, args...)

@@ -98,20 +98,25 @@ func imitateBuild(t *testing.T, derivation string) (runner string) {
 		if !runnerPart.MatchString(part) || !strings.HasSuffix(part, ".drv") {
 			continue
 		}
-		var structured struct{ Value json.RawMessage } // of Firecracker's configuration
+		var structured struct {
+			Value             json.RawMessage // of Firecracker's configuration
+			Text, Destination string          // of each script, since NixOS 26.11
+		}
 		_ = json.Unmarshal([]byte(query("--binding", "__json", part)), &structured)
-		text := query("--binding", "text", part) + string(structured.Value)
+		text := query("--binding", "text", part) + structured.Text + string(structured.Value)
 		if text == "" {
 			continue
 		}
-		putFile(t, relocate(query("--outputs", part)+query("--binding", "destination", part)), relocate(text))
+		putFile(t, relocate(query("--outputs", part)+query("--binding", "destination", part)+structured.Destination), relocate(text))
 		for _, program := range storeProgram.FindAllString(text, -1) {
 			imitateProgram(t, relocate(program))
 		}
 	}
 
 	runner = relocate(query("--outputs", derivation))
-	build := exec.Command("bash", "-ec", relocate(query("--binding", "buildCommand", derivation)))
+	var structured struct{ BuildCommand string }
+	_ = json.Unmarshal([]byte(query("--binding", "__json", derivation)), &structured) // empty without structured attributes
+	build := exec.Command("bash", "-ec", relocate(query("--binding", "buildCommand", derivation)+structured.BuildCommand))
 	build.Env = append(os.Environ(), "out="+runner)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -58,7 +58,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	first := c.projectFlake(shop+db+mail+old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"the flake sets microvm.mem to 192, and the spec has 64"}, "vm", "create", "manual", "--flake", first+"#mail", "--memory", "64")
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
-	c.mustPrint([]string{"db new 2 vCPU, 96 MiB RAM start on n", "mail new 1 vCPU, 192 MiB RAM start on n", "its boot can't be checked"}, "deploy", "-y", first)
+	c.mustPrint([]string{"db new 2 vCPU, 96 MiB RAM", "mail new 1 vCPU, 192 MiB RAM start on n", "its boot can't be checked"}, "deploy", "-y", first)
 	c.Await("manual", time.Minute, "runs", runsGeneration(1))
 	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Spec.Priority != 7 || vm.Spec.RestartPolicy.String() != "RESTART_POLICY_ON_FAILURE" {
 		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)

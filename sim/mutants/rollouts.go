@@ -21,7 +21,7 @@ func awaitDeploy(s *sim.Story, u *deployer.User, d *deployer.Deploy) {
 // A project gets good and broken versions, and is deleted while the host of its NixOS VM is off.
 func releaseVersions(s *sim.Story) {
 	versions := []deployer.Source{
-		{Replicas: 3, Nix: 1},
+		{Replicas: 3, Nix: deployer.PreStartVersion}, // with one copy, the VM stays on its lost host
 		{Replicas: 3, Web: 1},
 		{Replicas: 3, Web: deployer.BrokenVersion},
 		{Replicas: 2},

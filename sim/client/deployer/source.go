@@ -98,8 +98,8 @@ func newSpec(version int) *blixardv1.VMSpec {
 	}
 }
 
-// preStartVersion is the version of the service Nix that has a microvm.preStart, and so gets no copies by default.
-const preStartVersion = 2
+// PreStartVersion is the version of the service Nix that has a microvm.preStart, and so gets no copies by default.
+const PreStartVersion = 2
 
 // newFlakeSpec returns the spec of a version of the service Nix.
 func newFlakeSpec(version int) *blixardv1.VMSpec {
@@ -147,7 +147,7 @@ func (s Source) project() *rollout.Project {
 		s.entangle(project, db, web)
 	}
 	if s.Nix != 0 {
-		nix := &rollout.Service{Name: Nix, Spec: newFlakeSpec(s.Nix), WithoutPreStart: s.Nix != preStartVersion}
+		nix := &rollout.Service{Name: Nix, Spec: newFlakeSpec(s.Nix), WithoutPreStart: s.Nix != PreStartVersion}
 		if s.rollsBack(Nix) {
 			nix.Update.OnFailure = rollBack
 		}

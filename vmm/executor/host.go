@@ -185,10 +185,9 @@ func (h *Host) recoverAndStart() error {
 		return fmt.Errorf("list the lease pages: %w", err)
 	}
 
-	h.startWorkers()
 	h.reconcileNixRoots(adopted)
 
-	// The inventory must be the first observation, so the queues of the VMs start after it.
+	// The inventory must be the first observation, so the workers and the queues of the VMs start after it.
 	var reports []vmm.Report
 	for _, v := range adopted {
 		v.suspension.reported = v.buildReport() // no other goroutine uses the VM yet
@@ -197,6 +196,7 @@ func (h *Host) recoverAndStart() error {
 	}
 	h.sendInventory(vmm.Observed{Reports: reports, Pages: pages, Volumes: volumes})
 
+	h.startWorkers()
 	for _, v := range adopted {
 		h.workers.Go(v.q.runLoop)
 		v.q.push(func() {

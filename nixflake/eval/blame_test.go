@@ -23,7 +23,7 @@ func TestFailureOfBlixardsModulesIsBlamedOnThem(t *testing.T) {
 			options.assertions.definitionsWithLocations = [ { inherit file; value = [ { assertion = false; message = "a failed assertion"; } ]; } ];
 		};
 	in {
-		ours = system (vm 1) removed;
+		removedOption = system (vm 1) removed;
 		host.config.microvm.vms.hosted.config = system (vm 1) removed;
 		theirs = system typo typo;
 		option = system (vm 1) (vm 1);
@@ -40,7 +40,7 @@ func TestFailureOfBlixardsModulesIsBlamedOnThem(t *testing.T) {
 		cause    string
 		isBlamed bool
 	}{
-		"ours":           {"the option was removed", true},
+		"removedOption":  {"the option was removed", true},
 		"hosted":         {"the option was removed", true},
 		"moduleOurs":     {"the option was removed", true},
 		"otherAssertion": {"a failed assertion", true},
@@ -63,7 +63,7 @@ func TestFailureOfBlixardsModulesIsBlamedOnThem(t *testing.T) {
 		}
 	}
 
-	_, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"web": "ours"}})
+	_, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{Attributes: map[string]string{"web": "removedOption"}})
 	wantError(t, err, blamed)
 }
 

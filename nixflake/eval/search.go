@@ -114,14 +114,19 @@ type topLevel struct {
 	broken *blixardv1.BrokenConfiguration
 }
 
+// describeTopLevel evaluates the VM with a name, if the name stands for one.
+func (e *evaluation) describeTopLevel(ctx context.Context, name string) (topLevel, error) {
+	described, vm, err := e.describe(ctx, name, []string{name})
+	return topLevel{kind: described, vm: vm}, err
+}
+
 // readTopLevel evaluates a name as far as the selection needs it.
 func (e *evaluation) readTopLevel(ctx context.Context, name string, isDeclared bool) (found topLevel, err error) {
+	isSelectedHost := name == e.request.GetSelection().GetHost()
 	switch {
-	case name == e.request.GetSelection().GetHost():
-		found.kind, err = e.classify(ctx, name)
-	case e.selects(name):
-		found.kind, found.vm, err = e.describe(ctx, name, []string{name})
-	case isDeclared:
+	case !isSelectedHost && e.selects(name):
+		found, err = e.describeTopLevel(ctx, name)
+	case !isSelectedHost && isDeclared:
 		return topLevel{kind: kind{IsGuest: true}}, nil
 	default:
 		found.kind, err = e.classify(ctx, name)

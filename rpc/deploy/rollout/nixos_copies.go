@@ -98,7 +98,8 @@ func (p *Plan) judgeDefaultCopies(forecasts []*blixardv1.HostLossForecast) {
 	}
 
 	// The mirror of one VM may have taken the space that another VM needs.
-	if len(p.RejectedCopies) == 0 && len(withDefault) > 0 && !blocked.isRefused() {
+	mayLackSpace := !blocked.isRefused() && len(withDefault) > 0
+	if mayLackSpace && len(p.RejectedCopies) == 0 {
 		last := withDefault[len(withDefault)-1]
 		p.RejectedCopies[last.group.Name] = blocked.Name + " would find no host beside its copy"
 	}

@@ -160,7 +160,9 @@ func (src *source) explainBlocked(group *rollout.Group) *failure.Failure {
 		Next: "add a host, or ask for less of what is missing; each volume, and the files of each container, reserve a tenth of their size limit on disk",
 	}
 
-	if hypervisor := change.Spec.GetFlake().GetConfig().GetHypervisor(); hypervisor != 0 && hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+	hypervisor := change.Spec.GetFlake().GetConfig().GetHypervisor()
+	flakeNeedsKVM := hypervisor != 0 && hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU
+	if flakeNeedsKVM {
 		f.Next = `add a host, or ask for less of what is missing; on hosts without KVM, the flake must choose the hypervisor "qemu"`
 	}
 

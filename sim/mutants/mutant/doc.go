@@ -9,6 +9,4 @@
 // memory) is planted in sim/world. All others are patches in sim/mutants/patches, so that
 // production code has none. There, a bug is one condition in the line that it breaks, not a
 // branch of its own.
-//
-// number.go selects and records the bugs of sim/mutants/generator.
 package mutant

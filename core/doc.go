@@ -41,7 +41,6 @@
 // # Files
 //
 //	env.go, input.go, output.go   the interface to the outside
-//	input_codec.go                the encoding of recorded inputs
 //	node.go                       Step
 //	disk.go, log.go               the layout of the disk, and batches
 //	server.go, snapshot.go        Raft, and the installation of its entries

@@ -118,23 +118,3 @@ func FuzzReceive(f *testing.F) {
 		}
 	})
 }
-
-// FuzzRecord checks that Decode never panics, and that its result can be encoded again.
-func FuzzRecord(f *testing.F) {
-	for _, in := range []core.Input{core.Tick{}, core.Wrote{Seq: 3}, core.Request{ID: 1, Stale: true}, core.Receive{Envelope: &logv1.Envelope{ClusterId: "c"}}} {
-		b, err := core.Encode(core.Time{Boot: 1}, in)
-		if err != nil {
-			f.Fatal(err)
-		}
-		f.Add(b)
-	}
-	f.Fuzz(func(t *testing.T, b []byte) {
-		at, in, err := core.Decode(b)
-		if err != nil {
-			return
-		}
-		if _, err := core.Encode(at, in); err != nil {
-			t.Fatal(err)
-		}
-	})
-}

@@ -133,8 +133,8 @@ func TestRefused(t *testing.T) {
 		{"a text", []byte(strings.Repeat("hello, world\n", 5000)), ErrCorrupt, "not a database of blixard"},
 		{"nothing but zeros", make([]byte, 1<<16), ErrCorrupt, "not a database of blixard"},
 		{"a database of someone else", foreign(), ErrCorrupt, "not a database of blixard"},
-		{"a newer version", withFormat(99), ErrNewer, "format 99"},
-		{"an older version", withFormat(1), ErrOlder, "format 1"},
+		{"a higher format", withFormat(99), ErrUnknownFormat, "format 99"},
+		{"a lower format", withFormat(1), ErrUnknownFormat, "format 1"},
 		{"the newest meta page is lost", spoilNewest(t, whole), ErrCorrupt, "meta page"},
 		{"a record is missing", reseal(t, whole, func(b *bbolt.Bucket) {
 			meta := b.Tx().Bucket([]byte("meta"))

@@ -53,7 +53,7 @@
 //	crc = CRC-32C(table, length of key in 4 bytes big endian, key, value),
 //	      4 bytes big endian; the table is core.Table, or 255 in bucket blixard
 //
-// The first row is the same in all formats, so that a newer file can be rejected with ErrNewer.
+// The first row is the same in all formats, so that another format can be rejected with ErrUnknownFormat.
 //
 // A new file gets its final name only when it is complete. So an empty or incomplete file always
 // means damage.

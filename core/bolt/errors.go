@@ -6,17 +6,13 @@ import (
 	"os"
 	"strings"
 	"syscall"
-
-	"github.com/blixard/blixard/core/text"
 )
 
 var (
 	// ErrCorrupt means that the file is damaged. Open has not changed it.
 	ErrCorrupt = errors.New("the database is damaged")
-	// ErrNewer means that this version does not support the format of the file.
-	ErrNewer = errors.New("the database was written by a newer version of blixard")
-	// ErrOlder means that the file has a format from before the first release.
-	ErrOlder = errors.New("the database was written by an older version of blixard")
+	// ErrUnknownFormat means that this version does not support the format of the file.
+	ErrUnknownFormat = errors.New("the database has an unknown format")
 	// ErrInUse means that another process has the file open.
 	ErrInUse = errors.New("the database is already in use by another daemon")
 )
@@ -32,10 +28,8 @@ func adviceFor(err error) string {
 		return "the file was not changed: check the drive, move the database and any file " + walSuffix + " of it elsewhere, " +
 			"reboot this machine to end its VMs, run 'blixard node remove --lost NODE', and let it join as a new node; " +
 			"'blixard disk list --orphaned' then shows its disks"
-	case errors.Is(err, ErrNewer):
-		return "the file was not changed: start the newer version of blixard again"
-	case errors.Is(err, ErrOlder):
-		return text.OldDataAdvice
+	case errors.Is(err, ErrUnknownFormat):
+		return "the file was not changed: start the version of Blixard that has written it"
 	case errors.Is(err, ErrInUse):
 		return "stop that daemon, or start this one with another --data-dir"
 	case isErrno(err, syscall.ENOSPC), isErrno(err, syscall.EDQUOT):

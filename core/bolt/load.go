@@ -109,12 +109,8 @@ func checkVersion(stored []byte) error {
 		return corruptionError("the format version has %d bytes", len(value))
 	}
 
-	format := binary.BigEndian.Uint32(value)
-	switch {
-	case format > version:
-		return fmt.Errorf("%w: the file has format %d, and this version supports formats up to %d", ErrNewer, format, version)
-	case format < version:
-		return fmt.Errorf("%w: the file has format %d, and this version requires format %d", ErrOlder, format, version)
+	if format := binary.BigEndian.Uint32(value); format != version {
+		return fmt.Errorf("%w: the file has format %d, and this version supports format %d", ErrUnknownFormat, format, version)
 	}
 	return nil
 }

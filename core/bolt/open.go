@@ -62,7 +62,7 @@ func (o Options) bbolt() *bbolt.Options {
 }
 
 // Open opens or creates the disk at path, and returns its content. Errors wrap ErrCorrupt,
-// ErrNewer, ErrOlder, ErrInUse, or an error of the operating system. A rejected file is not changed.
+// ErrUnknownFormat, ErrInUse, or an error of the operating system. A rejected file is not changed.
 //
 // Records on the same page share memory. Copy a small record before keeping it for long.
 func Open(path string, opts Options) (*Disk, core.DiskContents, error) {

@@ -30,9 +30,6 @@ const BackupMagic = "blixard backup 9\n"
 // of the state: see docs/dev/compatibility.md.
 const BackupFormat = 9
 
-// ErrOlderBackup means that a backup has a format that this version no longer reads.
-var ErrOlderBackup = errors.New("the backup was written by an older version of Blixard")
-
 // ErrBackup means that a file is not a backup, or is damaged.
 var ErrBackup = errors.New("this is not a complete backup")
 
@@ -109,11 +106,8 @@ func checkBackupMagic(line string) error {
 	prefix := strings.TrimRight(BackupMagic, "0123456789\n")
 	var format int
 	_, err := fmt.Sscanf(line, prefix+"%d\n", &format)
-	switch {
-	case err == nil && format > BackupFormat:
+	if err == nil && format > BackupFormat {
 		return &BehindError{Why: fmt.Sprintf("the backup has format %d, and this version supports formats up to %d", format, BackupFormat)}
-	case err == nil && format < BackupFormat:
-		return fmt.Errorf("%w: it has format %d, and this version requires format %d", ErrOlderBackup, format, BackupFormat)
 	}
 	return fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
 }

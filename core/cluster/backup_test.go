@@ -135,7 +135,7 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 		mismatch = "the header does not match the records"
 	)
 	for content, want := range map[string]string{
-		"blixard backup 3\n":                   ErrOlderBackup.Error() + ": it has format 3",
+		"blixard backup 3\n":                   damaged + "the file does not begin with the header of this version",
 		"blixard backup\n":                     damaged + "the file does not begin with the header of this version",
 		"blixard backup 12\n":                  ErrBehind.Error() + ": the backup has format 12",
 		file():                                 damaged + "decode the header: the file ends here",

@@ -171,16 +171,7 @@ func (s backupService) findRepository(ctx context.Context, target string, creden
 	}
 	defer repo.Close()
 
-	id, err = repo.ID(ctx)
-	if err != nil {
-		return "", err
-	}
-
-	// Other faults of the content must not keep an admin from correcting the credentials. The next backup reports them.
-	if _, err := repo.List(ctx); errors.Is(err, restic.ErrOlder) {
-		return "", err
-	}
-	return id, nil
+	return repo.ID(ctx)
 }
 
 func (s backupService) createRepository(ctx context.Context, target string, credentials *logv1.RepositoryCredentials) (id string, _ error) {

@@ -45,8 +45,6 @@ func (s clusterService) RestoreCluster(
 	switch {
 	case backup.Err() != nil:
 		return nil, backup.Err()
-	case errors.Is(err, cluster.ErrOlderBackup):
-		return nil, apierr.FailedPrecondition(err.Error(), text.OldBackupAdvice)
 	case errors.Is(err, cluster.ErrBehind):
 		return nil, apierr.FailedPrecondition(err.Error(), "use a backup from before the upgrade, or install the newer version on this node")
 	case err != nil:

@@ -13,11 +13,8 @@ import (
 // accepts an invitation of the other.
 const TokenPrefix = "blx4."
 
-// anyTokenPrefix matches the prefixes of all builds.
+// anyTokenPrefix matches the prefixes of all versions.
 var anyTokenPrefix = regexp.MustCompile(`blx\d\.`)
-
-// ErrOlderToken means that a token belongs to a cluster whose state this version no longer reads.
-var ErrOlderToken = errors.New("the token is from a cluster with an older version of Blixard")
 
 // Token is an invitation or an API token. The state has its role and its expiry.
 type Token struct {
@@ -35,9 +32,6 @@ func NewToken(ca Authority, addresses []string) *Token {
 
 // ParseToken reads the result of Token.String. Errors do not contain the text.
 func ParseToken(text string) (*Token, error) {
-	if prefix := anyTokenPrefix.FindString(text); prefix != "" && prefix < TokenPrefix {
-		return nil, ErrOlderToken
-	}
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), TokenPrefix)
 	if !ok {
 		return nil, errors.New("the token does not begin with '" + TokenPrefix + "'")

@@ -43,23 +43,16 @@ type hostRecord struct {
 // stateFormat is the version of the layout of STATE: see docs/dev/compatibility.md.
 const stateFormat = 5
 
-// ErrOlderFormat means that a STATE has a layout that this version no longer reads.
-var ErrOlderFormat = errors.New("the disks were written by an older version of Blixard")
-
 // CheckFormat returns an error if a STATE has disks in a layout that this version does not support.
 func CheckFormat(state string) error {
 	stored, _ := readHostRecord(state) // New replaces a damaged record
 
-	// A newer layout may have its disks where ClusterOfDisks doesn't find them.
-	if stored.Format > stateFormat {
-		return fmt.Errorf("%s has format %d of a newer version, and this version supports formats up to %d", state, stored.Format, stateFormat)
-	}
-	if stored.Format == stateFormat || ClusterOfDisks(state) == "" {
+	// A new STATE has no record. A newer layout may have its disks where ClusterOfDisks doesn't find them.
+	isUnused := stored.Format < stateFormat && ClusterOfDisks(state) == ""
+	if stored.Format == stateFormat || isUnused {
 		return nil
 	}
-
-	format := max(stored.Format, 1) // records of the first format lack the field
-	return fmt.Errorf("%w: %s has format %d, and this version requires format %d", ErrOlderFormat, state, format, stateFormat)
+	return fmt.Errorf("the disks have an unknown format: %s has format %d, and this version supports format %d", state, stored.Format, stateFormat)
 }
 
 // readHostRecord returns the record in a directory, or the zero record if there is none.

@@ -69,14 +69,11 @@ func TestDisksOfAnotherFormatAreRefused(t *testing.T) {
 	b := startWithMarkedDisk(t)
 	b.check(CheckFormat(b.cfg.StateDir))
 
-	b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1"}))
-	if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "has format 1") {
-		t.Errorf("the result is %v", err)
-	}
-
-	b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1", Format: stateFormat + 1}))
-	if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "of a newer version") {
-		t.Errorf("the result is %v", err)
+	for _, format := range []int{1, stateFormat + 1} {
+		b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1", Format: format}))
+		if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "unknown format") {
+			t.Errorf("the result for format %d is %v", format, err)
+		}
 	}
 }
 

@@ -2,31 +2,30 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"path/filepath"
 	"strconv"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/vmm/executor"
 )
 
 // hostDir is the directory with the disks of a host, in the data directory.
 const hostDir = "host"
 
-// checkDiskFormat refuses a data directory with the disks of another version. It only reads.
+// checkDiskFormat refuses a data directory whose disks have an unknown format. It only reads.
 func checkDiskFormat(dataDir string) error {
 	err := executor.CheckFormat(filepath.Join(dataDir, hostDir))
 	if err == nil {
 		return nil
 	}
 
-	next := "the disks are unchanged: start the newer version again"
-	if errors.Is(err, executor.ErrOlderFormat) {
-		next = text.OldDataAdvice
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "can't use the data directory " + dataDir,
+		Why:  err.Error(),
+		Next: "the disks are unchanged: start the version of Blixard that has written them",
 	}
-	return &failure.Failure{Code: failure.ExitError, What: "can't use the data directory " + dataDir, Why: err.Error(), Next: next}
 }
 
 // leaveEarlierIdentities prepares the data directory for the node's present identity. The node may have lost its

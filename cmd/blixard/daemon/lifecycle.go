@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/core/loop"
-	"github.com/blixard/blixard/core/text"
 )
 
 // The functions in this file start and replace the node of a daemon. Once the daemon serves requests, their callers
@@ -44,10 +43,8 @@ func explainOpenError(dataDir string, err error) error {
 	case errors.Is(err, bolt.ErrInUse):
 		f.What = "another daemon uses the data directory " + dataDir
 		f.Next = "stop the other daemon ('systemctl stop blixard' if it is the service), or use another --data-dir"
-	case errors.Is(err, bolt.ErrOlder):
-		f.Next = text.OldDataAdvice
-	case errors.Is(err, bolt.ErrNewer):
-		f.Next = "the database is unchanged: start the newer version again"
+	case errors.Is(err, bolt.ErrUnknownFormat):
+		f.Next = "the database is unchanged: start the version of Blixard that has written it"
 	default:
 		return err
 	}

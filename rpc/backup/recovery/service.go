@@ -285,7 +285,7 @@ func withAdvice(err error) error {
 
 	advice := "correct the cause, and repeat the command"
 	switch {
-	case errors.Is(err, restic.ErrNotInstalled), errors.Is(err, restic.ErrOlder):
+	case errors.Is(err, restic.ErrNotInstalled):
 		advice = restic.Advice(err)
 	case errors.Is(err, restic.ErrWrongPassword):
 		advice = "correct the password in the sheet"

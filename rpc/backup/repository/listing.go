@@ -13,7 +13,7 @@ import (
 type Listing struct {
 	// Backups has the backups of all clusters and generations, oldest first.
 	Backups []*logv1.BackupSummary
-	// Unreadable is the error of a damaged snapshot or of a backup in a newer format, or nil. Backups may then lack the newest one.
+	// Unreadable is the error of a damaged snapshot or of a backup in an unknown format, or nil. Backups may then lack the newest one.
 	Unreadable error
 
 	// data has the time of each snapshot with pieces, an image or a system, by its id.
@@ -22,15 +22,11 @@ type Listing struct {
 	images map[string]string
 }
 
-// List returns all backups. It runs restic once, and writes nothing. The error is restic.ErrOlder if a backup has an
-// older format.
+// List returns all backups. It runs restic once, and writes nothing.
 func (r *Repository) List(ctx context.Context) (*Listing, error) {
 	// One damaged file must not prevent each restore and each new backup.
 	snapshots, err := r.restic.Snapshots(ctx)
 	if err != nil && len(snapshots) == 0 {
-		return nil, err
-	}
-	if err := checkFormats(snapshots); err != nil {
 		return nil, err
 	}
 	return newListing(snapshots, err), nil

@@ -99,38 +99,25 @@ func tagsOf(summary *logv1.BackupSummary) ([]string, error) {
 	return tags, nil
 }
 
-// summaryOf decodes the tags of a backup. The error is restic.ErrNewer if its summary may refer to data in a way that this version lacks.
+// summaryOf decodes the tags of a backup. The error is restic.ErrUnknownFormat if its summary may refer to data in a way
+// that this version lacks.
 func summaryOf(snapshot restic.Snapshot) (*logv1.BackupSummary, error) {
-	if format := formatOf(snapshot); format > cluster.BackupFormat {
-		return nil, &restic.Error{Cause: restic.ErrNewer, Detail: fmt.Sprintf("the backup %.8s has format %d", snapshot.ID, format)}
+	errChanged := restic.Damagedf("the tags of the backup %.8s were changed", snapshot.ID)
+	format, err := strconv.Atoi(tagValue(snapshot, formatPrefix))
+	if err != nil {
+		return nil, errChanged
+	}
+	if format != cluster.BackupFormat {
+		return nil, &restic.Error{Cause: restic.ErrUnknownFormat, Detail: fmt.Sprintf("the backup %.8s has format %d", snapshot.ID, format)}
 	}
 
 	summary := &logv1.BackupSummary{}
 	encoded, err := base64.StdEncoding.DecodeString(tagValue(snapshot, summaryPrefix))
 	if err != nil || proto.Unmarshal(encoded, summary) != nil || !summary.Time.IsValid() {
-		return nil, restic.Damagedf("the tags of the backup %.8s were changed", snapshot.ID)
+		return nil, errChanged
 	}
 	summary.Id = snapshot.ID
 	return summary, nil
-}
-
-// checkFormats returns restic.ErrOlder if one of the snapshots is a backup that this version no longer reads. The whole
-// repository is then refused, because a pruning could not tell which data that backup needs.
-func checkFormats(snapshots []restic.Snapshot) error {
-	for _, snapshot := range snapshots {
-		hasSummary := slices.Contains(snapshot.Tags, backupTag) && tagValue(snapshot, summaryPrefix) != ""
-		if hasSummary && formatOf(snapshot) < cluster.BackupFormat {
-			detail := fmt.Sprintf("this version requires format %d, which the backup %.8s does not have", cluster.BackupFormat, snapshot.ID)
-			return &restic.Error{Cause: restic.ErrOlder, Detail: detail}
-		}
-	}
-	return nil
-}
-
-// formatOf returns the format of a backup, or 0 for the first formats, which had no tag.
-func formatOf(snapshot restic.Snapshot) int {
-	format, _ := strconv.Atoi(tagValue(snapshot, formatPrefix))
-	return format
 }
 
 // tagValue joins what follows a prefix in the tags of a snapshot.

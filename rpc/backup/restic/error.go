@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-
-	"github.com/blixard/blixard/core/text"
 )
 
 // The causes of an [Error].
@@ -19,8 +17,7 @@ var (
 	ErrUnreachable   = errors.New("the target is unreachable")
 	ErrFull          = errors.New("the target is full")
 	ErrDamaged       = errors.New("the repository is damaged")
-	ErrOlder         = errors.New("the repository has backups of an older version of Blixard")
-	ErrNewer         = errors.New("the repository has backups of a newer version of Blixard")
+	ErrUnknownFormat = errors.New("the repository has backups in an unknown format")
 	ErrLocked        = errors.New("the repository is locked")
 	ErrAppendOnly    = errors.New("the repository refuses deletions")
 	ErrFailed        = errors.New("restic has failed") // any other cause
@@ -35,8 +32,7 @@ var advice = map[error]string{
 	ErrUnreachable:   "check that the target is running, and that each server can connect to it",
 	ErrFull:          "free some space on the target, or raise its quota",
 	ErrDamaged:       "run 'restic check --read-data' with the values from the recovery sheet; other backups may be intact",
-	ErrOlder:         text.OldBackupAdvice,
-	ErrNewer:         "install the version that has written them, or use another repository",
+	ErrUnknownFormat: "install the version of Blixard that has written them, or use another repository",
 	ErrLocked:        "wait for the other process; restic gives up the lock of a lost machine after 30 minutes",
 	ErrAppendOnly:    "allow deletions on the target if Blixard is to remove old backups",
 	ErrFailed:        "try 'restic snapshots' on a server, with the values from the recovery sheet",

@@ -3,7 +3,6 @@ package cluster
 import (
 	"bufio"
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -149,9 +148,6 @@ func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 	}
 
 	token, err := mtls.ParseToken(extractToken(line))
-	if errors.Is(err, mtls.ErrOlderToken) {
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: err.Error(), Next: text.OldDataAdvice}
-	}
 	if err != nil {
 		return nil, &failure.Failure{
 			Code: failure.ExitUsage,

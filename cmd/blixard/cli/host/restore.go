@@ -20,7 +20,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -172,10 +171,7 @@ func (c *RestoreCmd) restoreFile(cli *cmdclient.Client, present *blixardv1.Clust
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
 		next := "use the recovery sheet, or a complete file written by 'blixard cluster save-state'"
-		switch {
-		case errors.Is(err, backupfile.ErrOlder):
-			next = text.OldBackupAdvice
-		case errors.Is(err, core.ErrBehind):
+		if errors.Is(err, core.ErrBehind) {
 			next = "use a backup from before the upgrade, or install the newer version on this node"
 		}
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: next}

@@ -8,9 +8,6 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// ErrOlder means that a backup has a format that this version no longer reads.
-var ErrOlder = cluster.ErrOlderBackup
-
 // VerifyCluster verifies the backup of a cluster by reading all of it, and returns its summary.
 func VerifyCluster(r io.Reader) (*blixardv1.ClusterBackup, error) {
 	header, _, err := cluster.ReadBackup(r)

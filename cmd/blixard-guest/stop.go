@@ -9,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/pid1"
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // stopper has the state of the requests to stop a container or the VM.
@@ -177,15 +177,10 @@ func stopProgram(expired context.Context, process *os.Process, signalName string
 
 // handles reports whether a process catches or blocks a signal.
 func handles(process *os.Process, sig syscall.Signal) bool {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", process.Pid)) // a process that has exited handles nothing
-	for line := range strings.Lines(string(status)) {
-		name, value, _ := strings.Cut(line, ":")
-		if name != "SigCgt" && name != "SigBlk" {
-			continue
-		}
-
+	status := procfile.ReadTable(fmt.Sprintf("/proc/%d/status", process.Pid)) // a process that has exited handles nothing
+	for _, name := range []string{"SigCgt", "SigBlk"} {
 		// The value is a hexadecimal mask whose lowest bit is signal 1; see proc_pid_status(5).
-		mask, _ := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
+		mask, _ := strconv.ParseUint(status.Word(name, 0), 16, 64)
 		if mask&(1<<(sig-1)) != 0 {
 			return true
 		}

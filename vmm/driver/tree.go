@@ -1,15 +1,12 @@
 package driver
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/procfile"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -53,26 +50,11 @@ func (t ProcessTree) PIDs() []int {
 
 	queue := []int{t.root.PID}
 	for len(queue) > 0 && len(pids) < maxTreeSize {
-		children := childrenOf(queue[0])
+		children := procfile.Children(queue[0])
 		pids = append(pids, children...)
 		queue = append(queue[1:], children...)
 	}
 	return pids
-}
-
-// childrenOf returns the children of all threads of a process. A process that has ended has none.
-func childrenOf(pid int) []int {
-	var children []int
-	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, file := range files {
-		list, _ := os.ReadFile(file)
-		for _, field := range bytes.Fields(list) {
-			if child, err := strconv.Atoi(string(field)); err == nil {
-				children = append(children, child)
-			}
-		}
-	}
-	return children
 }
 
 // Signal signals every process, and repeats until it finds no new processes.
@@ -103,26 +85,13 @@ func (t ProcessTree) Signal(s unix.Signal) error {
 func (t ProcessTree) IsStopped() bool {
 	pids := t.PIDs()
 	for _, pid := range pids {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		stat, err := procfile.ReadStat(pid)
 		if err != nil {
 			continue // the process has ended
 		}
-		if !showsStopped(stat) {
+		if !stat.IsStopped() {
 			return false
 		}
 	}
 	return len(pids) > 0
-}
-
-// showsStopped reports whether the content of /proc/PID/stat has the state stopped or zombie.
-func showsStopped(stat []byte) bool {
-	// The state follows the name, which is in parentheses and may contain any character.
-	endOfName := bytes.LastIndexByte(stat, ')')
-	fields := bytes.Fields(stat[endOfName+1:])
-	if len(fields) == 0 {
-		return false
-	}
-
-	state := fields[0][0]
-	return state == 'T' || state == 'Z'
 }

@@ -1,16 +1,14 @@
 package executor
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/procfile"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -32,23 +30,17 @@ func eraseKernelArgs(process shim.Process) error {
 		return nil
 	}
 
-	parent := strconv.Itoa(process.PID)
-	pids := []string{parent}
-	lists, _ := filepath.Glob("/proc/" + parent + "/task/*/children") // the pattern is valid
-	for _, file := range lists {
-		children, _ := os.ReadFile(file) // a thread may have ended
-		pids = append(pids, strings.Fields(string(children))...)
-	}
-
-	var failures []error
-	for _, pid := range pids {
-		failures = append(failures, eraseOption("/proc/"+pid))
+	failures := []error{eraseOption(process.PID)}
+	for _, child := range procfile.Children(process.PID) {
+		failures = append(failures, eraseOption(child))
 	}
 	return errors.Join(failures...)
 }
 
-// eraseOption overwrites the value of kernelArgsOption with zeros, in the memory of the process with this directory.
-func eraseOption(procDir string) error {
+// eraseOption overwrites the value of kernelArgsOption with zeros, in the memory of a process.
+func eraseOption(pid int) error {
+	procDir := "/proc/" + strconv.Itoa(pid)
+
 	// Opened first, so that a later process with the same pid is never written to. An error matters only for a process
 	// that has the option.
 	memory, openErr := os.OpenFile(procDir+"/mem", os.O_WRONLY, 0)
@@ -65,32 +57,17 @@ func eraseOption(procDir string) error {
 		return openErr
 	}
 
-	cmdlineAddress, err := readCmdlineAddress(procDir)
+	stat, err := procfile.ReadStat(pid)
 	if err != nil {
 		return err
 	}
+	if stat.ArgStart == 0 {
+		return fmt.Errorf("%s/stat lacks the address of the command line", procDir)
+	}
+
 	valueStart := match[2]
 	valueEnd := match[3]
 	zeros := make([]byte, valueEnd-valueStart)
-	_, err = memory.WriteAt(zeros, cmdlineAddress+int64(valueStart))
+	_, err = memory.WriteAt(zeros, stat.ArgStart+int64(valueStart))
 	return err
-}
-
-// readCmdlineAddress returns the address of the command line in the memory of a process.
-func readCmdlineAddress(procDir string) (int64, error) {
-	// The numbers of two fields in proc_pid_stat(5). The name may contain spaces, and ends with the last parenthesis.
-	const (
-		firstFieldAfterName = 3
-		argStartField       = 48
-	)
-
-	stat, err := os.ReadFile(procDir + "/stat") // after an error, the fields are missing
-	afterName := stat[bytes.LastIndexByte(stat, ')')+1:]
-	fields := bytes.Fields(afterName)
-
-	index := argStartField - firstFieldAfterName
-	if len(fields) <= index {
-		return 0, fmt.Errorf("%s/stat has %d fields (%v)", procDir, len(fields), err)
-	}
-	return strconv.ParseInt(string(fields[index]), 10, 64)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/meminfo"
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // This file passes the decisions of vmm/memory.go to the kernel.
@@ -162,12 +163,9 @@ func lockOwnCode() {
 		return
 	}
 
-	mappings, _ := os.ReadFile("/proc/self/maps")
-	for line := range strings.Lines(string(mappings)) {
-		var begin, end uintptr
-		_, err := fmt.Sscanf(line, "%x-%x", &begin, &end)
-		if err == nil && strings.HasSuffix(line, " "+program+"\n") {
-			_, _, _ = unix.Syscall(unix.SYS_MLOCK2, begin, end-begin, onFault)
+	for _, mapping := range procfile.ReadMappings("/proc/self/maps") {
+		if mapping.Path == program {
+			_, _, _ = unix.Syscall(unix.SYS_MLOCK2, mapping.Begin, mapping.End-mapping.Begin, onFault)
 		}
 	}
 }

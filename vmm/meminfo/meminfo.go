@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strconv"
-	"strings"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // Memory is one measurement.
@@ -29,16 +29,14 @@ func readFrom(proc fs.FS) (Memory, error) {
 		return Memory{}, fmt.Errorf("read the memory of this machine from /proc: %w", err)
 	}
 
-	const valueColumn = 1 // MemTotal: 16303428 kB
-	kib := parseCounters(text, valueColumn)
-	total := kib["MemTotal:"] << 10
-	availableKiB, hasAvailable := kib["MemAvailable:"]
-	if total == 0 || !hasAvailable {
+	kib := procfile.ParseTable(string(text))
+	total := kib.Number("MemTotal") << 10
+	if total == 0 || kib["MemAvailable"] == nil {
 		return Memory{}, errors.New("/proc/meminfo lacks MemTotal or MemAvailable")
 	}
 
 	// A container may see its own limit as the total, and the cache of the whole machine.
-	available := min(availableKiB<<10+releasableARCBytes(proc), total)
+	available := min(kib.Number("MemAvailable")<<10+releasableARCBytes(proc), total)
 	return Memory{TotalBytes: total, AvailableBytes: available}, nil
 }
 
@@ -47,24 +45,11 @@ func readFrom(proc fs.FS) (Memory, error) {
 func releasableARCBytes(proc fs.FS) uint64 {
 	text, _ := fs.ReadFile(proc, "spl/kstat/zfs/arcstats") // missing without ZFS
 
-	const valueColumn = 2 // after the name and the type
-	arc := parseCounters(text, valueColumn)
-	aboveMinimum := arc["size"] - min(arc["c_min"], arc["size"])
-	evictable := arc["mru_evictable_data"] + arc["mru_evictable_metadata"] + arc["mfu_evictable_data"] + arc["mfu_evictable_metadata"]
-	return min(aboveMinimum, evictable)
-}
+	const valueColumn = 1 // after the type
+	table := procfile.ParseTable(string(text))
+	arc := func(name string) uint64 { return table.NumberAt(name, valueColumn) }
 
-// parseCounters returns the numbers in one column of a table, by the names in its first column.
-func parseCounters(table []byte, column int) map[string]uint64 {
-	counters := map[string]uint64{}
-	for line := range strings.Lines(string(table)) {
-		fields := strings.Fields(line)
-		if len(fields) <= column {
-			continue
-		}
-		if value, err := strconv.ParseUint(fields[column], 10, 64); err == nil {
-			counters[fields[0]] = value
-		}
-	}
-	return counters
+	aboveMinimum := arc("size") - min(arc("c_min"), arc("size"))
+	evictable := arc("mru_evictable_data") + arc("mru_evictable_metadata") + arc("mfu_evictable_data") + arc("mfu_evictable_metadata")
+	return min(aboveMinimum, evictable)
 }

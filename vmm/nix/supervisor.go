@@ -1,19 +1,19 @@
 package nix
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
 	"os/signal"
 	"runtime"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // supervisorName is the argv[0] that makes this program a supervisor, which runs one nix and ends all its
@@ -222,15 +222,8 @@ func reapExited() (hasChildren bool) {
 // descendantsOf returns the children of a process, their children, and so on.
 func descendantsOf(root int) []int {
 	children := map[int][]int{}
-	entries, _ := os.ReadDir("/proc")
-	for _, entry := range entries {
-		pid, err := strconv.Atoi(entry.Name())
-		if err != nil {
-			continue
-		}
-		if parent, ok := parentOf(pid); ok {
-			children[parent] = append(children[parent], pid)
-		}
+	for pid, stat := range procfile.ReadProcesses() {
+		children[stat.Parent] = append(children[stat.Parent], pid)
 	}
 
 	// The list grows while the loop walks it.
@@ -239,20 +232,4 @@ func descendantsOf(root int) []int {
 		pids = append(pids, children[pids[i]]...)
 	}
 	return pids
-}
-
-func parentOf(pid int) (int, bool) {
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return 0, false
-	}
-
-	// The format is PID (COMMAND) STATE PPID ..., and COMMAND may contain ")".
-	commandEnd := bytes.LastIndexByte(stat, ')')
-	fields := strings.Fields(string(stat[commandEnd+1:]))
-	if commandEnd < 0 || len(fields) < 2 {
-		return 0, false
-	}
-	parent, err := strconv.Atoi(fields[1])
-	return parent, err == nil
 }

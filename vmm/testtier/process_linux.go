@@ -1,13 +1,11 @@
 package testtier
 
 import (
-	"bytes"
-	"fmt"
-	"os"
-	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // StopProcess sends SIGSTOP to a process, and returns when none of its threads runs any more. The signal alone is not
@@ -27,17 +25,10 @@ func StopProcess(t testing.TB, pid int) {
 	}
 }
 
-// hasActiveThread reports whether a thread of a process has neither stopped nor ended. See proc_pid_stat(5).
+// hasActiveThread reports whether a thread of a process has neither stopped nor ended.
 func hasActiveThread(pid int) bool {
-	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // the pattern is valid
-	for _, file := range files {
-		stat, err := os.ReadFile(file)
-		endOfName := bytes.LastIndex(stat, []byte(") "))
-		if err != nil || endOfName < 0 {
-			continue // the thread has ended
-		}
-
-		if state := stat[endOfName+2]; state != 'T' && state != 'Z' {
+	for _, thread := range procfile.ReadThreads(pid) {
+		if !thread.IsStopped() {
 			return true
 		}
 	}

@@ -2,8 +2,6 @@ package daemon
 
 import (
 	"os"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -12,6 +10,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/meminfo"
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 const kib = 1 << 10
@@ -26,13 +25,13 @@ func measureMachine(dataDir string) measurement {
 	}
 
 	memory, _ := meminfo.Read() // zero after an error
-	paging := readCounters("/proc/vmstat")
+	paging := procfile.ReadTable("/proc/vmstat")
 	now.machine.MemoryBytes = memory.TotalBytes
 	usage := executor.Usage{
 		UID:          machineUID,
 		MemoryBytes:  memory.TotalBytes - memory.AvailableBytes,
-		ReadBytes:    paging["pgpgin"] * kib,
-		WrittenBytes: paging["pgpgout"] * kib,
+		ReadBytes:    paging.Number("pgpgin") * kib,
+		WrittenBytes: paging.Number("pgpgout") * kib,
 	}
 
 	if proc, err := procfs.NewDefaultFS(); err == nil {
@@ -47,18 +46,6 @@ func measureMachine(dataDir string) measurement {
 	}
 	now.usages = []executor.Usage{usage}
 	return now
-}
-
-// readCounters reads a file whose lines begin with a name and a number.
-func readCounters(path string) map[string]uint64 {
-	content, _ := os.ReadFile(path) // a missing counter is 0
-	counters := map[string]uint64{}
-	for line := range strings.Lines(string(content)) {
-		if fields := strings.Fields(line); len(fields) >= 2 {
-			counters[fields[0]], _ = strconv.ParseUint(fields[1], 10, 64)
-		}
-	}
-	return counters
 }
 
 // outerInterfaces returns the network cards, because taps, bridges and tunnels would count a packet again. A

@@ -3,13 +3,15 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver/qmp"
+	"github.com/blixard/blixard/vmm/procfile"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
@@ -37,14 +39,9 @@ func (n *Node) dumpHypervisors() (text string) {
 
 // hypervisorPID returns the process that executes a guest. The shim starts a NixOS runner under an init process.
 func hypervisorPID(state shim.State) int {
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", state.VM.PID)) // the pattern is valid
-	for _, list := range lists {
-		children, _ := os.ReadFile(list)
-		for child := range strings.FieldsSeq(string(children)) {
-			if name, _ := os.ReadFile("/proc/" + child + "/comm"); strings.HasPrefix(string(name), "qemu-system") {
-				pid, _ := strconv.Atoi(child)
-				return pid
-			}
+	for _, child := range procfile.Children(state.VM.PID) {
+		if stat, _ := procfile.ReadStat(child); strings.HasPrefix(stat.Name, "qemu-system") {
+			return child
 		}
 	}
 	return state.VM.PID
@@ -53,14 +50,11 @@ func hypervisorPID(state shim.State) int {
 // describeThreads returns a line for each thread of a process: state, wait channel, and user and
 // system ticks.
 func describeThreads(pid int) (text string) {
-	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
-	for _, task := range all {
-		name, _ := os.ReadFile(task + "/comm")
-		stat, _ := os.ReadFile(task + "/stat")
-		in, _ := os.ReadFile(task + "/wchan")
-		if f := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:])); len(f) > 13 {
-			text += fmt.Sprintf("%s %s: %s in %q, user %s system %s\n", filepath.Base(task), strings.TrimSpace(string(name)), f[0], in, f[11], f[12])
-		}
+	threads := procfile.ReadThreads(pid)
+	for _, id := range slices.Sorted(maps.Keys(threads)) {
+		stat := threads[id]
+		in, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/wchan", pid, id))
+		text += fmt.Sprintf("%d %s: %c in %q, user %d system %d\n", id, stat.Name, stat.State, in, stat.UserTicks, stat.SystemTicks)
 	}
 	return text
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -238,22 +239,12 @@ func (l *leaks) killProcess(name, what string) {
 		}
 		pid := s.VM.PID
 		if what == "kill shim" {
-			pid = parentOf(pid)
+			pid, _ = vmdir.Parent(pid) // the parent of an ended process is 0
 		}
 		if pid > 1 && syscall.Kill(pid, syscall.SIGKILL) == nil {
 			l.countOperation(what)
 		}
 	}
-}
-
-func parentOf(pid int) int {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0
-	}
-	fields := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
-	ppid, _ := strconv.Atoi(fields[1])
-	return ppid
 }
 
 // killDaemons kills random daemons, one at a time, until done is closed. Each is restarted at once

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // Process is a process in a guest.
@@ -150,86 +152,40 @@ func readProcess(proc fs.FS, pid string, uptime time.Duration) (Process, bool) {
 		return string(text)
 	}
 
-	stat, ok := parseStat(read("stat"))
-	if !ok {
+	stat, err := procfile.ParseStat(read("stat"))
+	if err != nil {
 		return Process{}, false
 	}
-	effectiveUID, ok := parseEffectiveUID(read("status"))
-	if !ok {
+	effectiveUID := procfile.ParseTable(read("status")).Word("Uid", 1) // after the real one
+	if effectiveUID == "" {
 		return Process{}, false
 	}
 
 	// Kernel threads and zombies have no command line. Printable turns the NULs between arguments into spaces.
 	command := strings.TrimRight(read("cmdline"), "\x00")
 	if command == "" {
-		command = "[" + stat.name + "]"
+		command = "[" + stat.Name + "]"
 	}
 	command = Printable(command)
-	if stat.field(statState) == stateZombie {
+	if stat.State == procfile.Zombie {
 		command += " <defunct>"
 	}
 
 	return Process{
 		PID:       uint32(id),
-		ParentPID: uint32(stat.number(statParent)),
+		ParentPID: uint32(stat.Parent),
 		User:      effectiveUID,
-		Terminal:  terminalName(stat.number(statTerminal)),
-		Age:       max(uptime-stat.duration(statStartTime), 0),
-		CPUTime:   stat.duration(statUserTime) + stat.duration(statSystemTime),
+		Terminal:  terminalName(stat.Terminal),
+		Age:       max(uptime-ticksToDuration(stat.StartTicks), 0),
+		CPUTime:   ticksToDuration(stat.UserTicks + stat.SystemTicks),
 		Command:   command,
 	}, true
 }
 
-// parseEffectiveUID returns the effective user id in the content of /proc/PID/status.
-func parseEffectiveUID(status string) (uid string, ok bool) {
-	var realUID, effectiveUID string
-	_, uids, _ := strings.Cut(status, "\nUid:")
-	_, err := fmt.Sscan(uids, &realUID, &effectiveUID)
-	return effectiveUID, err == nil
-}
-
-// The fields of /proc/PID/stat, numbered as in proc_pid_stat(5).
-const (
-	statState      = 3 // the first after the name
-	statParent     = 4
-	statTerminal   = 7
-	statUserTime   = 14
-	statSystemTime = 15
-	statStartTime  = 22
-)
-
-const stateZombie = "Z"
-
-// procStat is the content of /proc/PID/stat.
-type procStat struct {
-	name   string
-	fields []string // from statState on
-}
-
-// parseStat splits the content of /proc/PID/stat, and reports whether it has all fields up to statStartTime.
-func parseStat(text string) (procStat, bool) {
-	// The name is in parentheses, and may contain any character.
-	open := strings.Index(text, "(")
-	end := strings.LastIndex(text, ")")
-	if open < 0 || end < open {
-		return procStat{}, false
-	}
-
-	stat := procStat{name: text[open+1 : end], fields: strings.Fields(text[end+1:])}
-	lastField := statState + len(stat.fields) - 1
-	return stat, lastField >= statStartTime
-}
-
-func (s procStat) field(position int) string { return s.fields[position-statState] }
-
-func (s procStat) number(position int) int64 {
-	n, _ := strconv.ParseInt(s.field(position), 10, 64)
-	return n
-}
-
-func (s procStat) duration(position int) time.Duration {
+// ticksToDuration converts a time in /proc/PID/stat.
+func ticksToDuration(ticks uint64) time.Duration {
 	const clockTick = 10 * time.Millisecond
-	return time.Duration(s.number(position)) * clockTick
+	return time.Duration(ticks) * clockTick
 }
 
 // terminalName returns the name of a terminal's device number, or "" for a process without a terminal.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // cgroup is a directory in the agent's mount of cgroup2.
@@ -51,7 +52,7 @@ func createPodCgroup(containers int) error {
 		}
 	}
 
-	available := readCounter("/proc/meminfo", "MemAvailable:") << 10
+	available := procfile.ReadTable("/proc/meminfo").Number("MemAvailable") << 10
 	reserved := min(agentBytes+uint64(containers)*bytesPerContainer, available/2)
 	return podCgroup.set("memory.max", available-reserved)
 }
@@ -142,7 +143,7 @@ func (c cgroup) kill() {
 
 // remove returns when all processes have ended.
 func (c cgroup) remove() {
-	for readCounter(c.file("cgroup.events"), "populated") != 0 {
+	for procfile.ReadTable(c.file("cgroup.events")).Number("populated") != 0 {
 		c.kill()
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -156,12 +157,19 @@ func (c cgroup) remove() {
 	_ = unix.Rmdir(string(c))
 }
 
+// readNumber returns the content of a file that has only a number, or 0 if the file is missing.
+func (c cgroup) readNumber(name string) uint64 {
+	text, _ := os.ReadFile(c.file(name))
+	number, _ := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64)
+	return number
+}
+
 // KilledForMemory reports whether the kernel has killed a process of the sandbox for lack of memory.
 func (s *Sandbox) KilledForMemory() bool {
 	if s.InPod() {
-		return readCounter(s.cgroup.file("memory.events"), "oom_kill") > 0
+		return procfile.ReadTable(s.cgroup.file("memory.events")).Number("oom_kill") > 0
 	}
-	return readCounter("/proc/vmstat", "oom_kill") > 0
+	return procfile.ReadTable("/proc/vmstat").Number("oom_kill") > 0
 }
 
 // ReadUsage returns what a container of a pod has used. As in Docker, the memory excludes files that were not used lately.
@@ -171,12 +179,12 @@ func (s *Sandbox) ReadUsage() (agent.Usage, error) {
 		return agent.Usage{}, err
 	}
 
-	memory := readCounter(s.cgroup.file("memory.current"), "")
+	memory := s.cgroup.readNumber("memory.current")
 	usage := agent.Usage{
 		Age:         time.Since(s.created),
-		CPUTime:     time.Duration(readCounter(s.cgroup.file("cpu.stat"), "usage_usec")) * time.Microsecond,
-		MemoryBytes: memory - min(memory, readCounter(s.cgroup.file("memory.stat"), "inactive_file")),
-		Tasks:       uint32(readCounter(s.cgroup.file("pids.current"), "")),
+		CPUTime:     time.Duration(procfile.ReadTable(s.cgroup.file("cpu.stat")).Number("usage_usec")) * time.Microsecond,
+		MemoryBytes: memory - min(memory, procfile.ReadTable(s.cgroup.file("memory.stat")).Number("inactive_file")),
+		Tasks:       uint32(s.cgroup.readNumber("pids.current")),
 	}
 
 	const sentField = 8

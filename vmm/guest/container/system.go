@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -172,16 +171,4 @@ func linkModulesInImage() {
 		_ = os.Mkdir("/lib/modules", 0o755)
 		_ = os.Symlink(ownDir+"/modules", "/lib/modules/"+release) // both may exist
 	}
-}
-
-// readCounter returns the number after a name in a file of the kernel, or 0. Without a name, the file has only the number.
-func readCounter(path, name string) uint64 {
-	text, _ := os.ReadFile(path) // a missing file counts nothing
-	words := append([]string{""}, strings.Fields(string(text))...)
-	at := slices.Index(words, name)
-	if at < 0 || at == len(words)-1 {
-		return 0
-	}
-	number, _ := strconv.ParseUint(words[at+1], 10, 64)
-	return number
 }

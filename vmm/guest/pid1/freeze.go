@@ -8,10 +8,11 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // FIFREEZE and FITHAW of linux/fs.h.
@@ -86,33 +87,12 @@ func freezeUntilDone(ctx context.Context, dir *os.File) error {
 	return nil
 }
 
-// writableMounts returns the mount points of writable file systems on block devices: see proc_pid_mountinfo(5).
+// writableMounts returns the mount points of writable file systems on block devices.
 func writableMounts(mountinfo string) (paths []string) {
-	for line := range strings.Lines(mountinfo) {
-		before, after, _ := strings.Cut(line, " - ")
-		mount := strings.Split(before, " ") // ID PARENT DEVICE ROOT PATH ...
-		system := strings.Split(after, " ") // TYPE SOURCE OPTIONS
-		if len(mount) < 5 || len(system) < 3 {
-			continue
-		}
-		escapedPath := mount[4]
-		source := system[1]
-		options := system[2]
-
-		isWritableDisk := strings.HasPrefix(source, "/dev/") && strings.HasPrefix(options, "rw")
-		if !isWritableDisk {
-			continue
-		}
-		path, err := unescapePath(escapedPath)
-		if err == nil {
-			paths = append(paths, path)
+	for _, mount := range procfile.ParseMounts(mountinfo) {
+		if strings.HasPrefix(mount.Source, "/dev/") && strings.HasPrefix(mount.Options, "rw") {
+			paths = append(paths, mount.Point)
 		}
 	}
 	return paths
-}
-
-// unescapePath decodes a path in mountinfo, where a space is \040 as in a string of Go.
-func unescapePath(escaped string) (string, error) {
-	literal := `"` + strings.ReplaceAll(escaped, `"`, `\"`) + `"`
-	return strconv.Unquote(literal)
 }

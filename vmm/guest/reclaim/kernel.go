@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // compactAfterKiB is how much is evicted between two compactions. The balloon reports only free blocks of 2 MiB.
@@ -19,8 +19,8 @@ func Run() {
 	var scatteredKiB uint64
 	for {
 		time.Sleep(roundInterval)
-		memory := readCounters("/proc/meminfo")
-		refaults := readCounters("/proc/vmstat")["workingset_refault_file"]
+		memory := procfile.ReadTable("/proc/meminfo")
+		refaults := procfile.ReadTable("/proc/vmstat").Number("workingset_refault_file")
 		stepKiB := decision.nextStepKiB(sample{cacheKiB: evictableKiB(memory), refaults: refaults})
 		if stepKiB == 0 {
 			continue
@@ -31,7 +31,7 @@ func Run() {
 
 		// The memory of programs must not go to swap space. Linux before 6.11 rejects the option, and evicts nothing.
 		request := fmt.Sprintf("%dK", stepKiB)
-		if memory["SwapTotal"] > 0 {
+		if memory.Number("SwapTotal") > 0 {
 			request += " swappiness=0"
 		}
 		if err := os.WriteFile("/sys/fs/cgroup/memory.reclaim", []byte(request), 0); err != nil {
@@ -47,10 +47,10 @@ func Run() {
 }
 
 // evictableKiB returns sample.cacheKiB for the counters of /proc/meminfo.
-func evictableKiB(memory map[string]uint64) uint64 {
-	cache := memory["Active(file)"] + memory["Inactive(file)"]
-	mappedFiles := memory["Mapped"] - min(memory["Shmem"], memory["Mapped"])
-	return cache - min(mappedFiles+memory["Dirty"], cache)
+func evictableKiB(memory procfile.Table) uint64 {
+	cache := memory.Number("Active(file)") + memory.Number("Inactive(file)")
+	mappedFiles := memory.Number("Mapped") - min(memory.Number("Shmem"), memory.Number("Mapped"))
+	return cache - min(mappedFiles+memory.Number("Dirty"), cache)
 }
 
 // reportsFreePages reports whether the guest has a balloon with the feature VIRTIO_BALLOON_F_REPORTING.
@@ -64,16 +64,4 @@ func reportsFreePages() bool {
 		}
 	}
 	return false
-}
-
-// readCounters returns the numbers of a file with lines such as "Dirty: 16 kB", or none if it can't be read.
-func readCounters(file string) map[string]uint64 {
-	content, _ := os.ReadFile(file)
-	counters := map[string]uint64{}
-	for line := range strings.Lines(string(content)) {
-		if words := strings.Fields(line); len(words) >= 2 {
-			counters[strings.TrimSuffix(words[0], ":")], _ = strconv.ParseUint(words[1], 10, 64)
-		}
-	}
-	return counters
 }

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/procfile"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -76,15 +76,9 @@ func forkProgram(u *shim.User, nice int, path string, argv []string, attr *sysca
 
 // openAutogroup opens the autogroup file of a process, whose pid in /proc may be that of an outer PID namespace.
 func openAutogroup(pidfd int) (*os.File, error) {
-	info, err := os.ReadFile("/proc/self/fdinfo/" + strconv.Itoa(pidfd))
-	if err != nil {
-		return nil, err
-	}
-
-	var pid int
-	_, rest, _ := strings.Cut(string(info), "\nPid:")
-	if _, err := fmt.Sscan(rest, &pid); err != nil {
-		return nil, err
+	pid := procfile.ReadTable("/proc/self/fdinfo/" + strconv.Itoa(pidfd)).Number("Pid")
+	if pid == 0 {
+		return nil, os.ErrProcessDone
 	}
 	return os.OpenFile(fmt.Sprintf("/proc/%d/autogroup", pid), os.O_WRONLY, 0)
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/procfile"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -453,13 +454,8 @@ func raiseFileLimit() {
 func killChildren() {
 	self := unix.Getpid()
 	for {
-		statFiles, _ := filepath.Glob("/proc/[0-9]*/stat") // the pattern is valid
-		for _, file := range statFiles {
-			if !hasParent(file, self) {
-				continue
-			}
-			processDir := filepath.Dir(file)
-			if pid, err := strconv.Atoi(filepath.Base(processDir)); err == nil {
+		for pid, stat := range procfile.ReadProcesses() {
+			if stat.Parent == self {
 				_ = unix.Kill(pid, unix.SIGKILL) // the child may have ended
 			}
 		}
@@ -469,21 +465,4 @@ func killChildren() {
 			return
 		}
 	}
-}
-
-// hasParent reports whether a file /proc/PID/stat describes a child of parent.
-func hasParent(statFile string, parent int) bool {
-	content, err := os.ReadFile(statFile)
-	if err != nil {
-		return false
-	}
-
-	// The file begins with "PID (NAME) STATE PARENT", and the name may have any characters.
-	stat := string(content)
-	nameEnd := strings.LastIndexByte(stat, ')')
-	if nameEnd <= 0 {
-		return false
-	}
-	fields := strings.Fields(stat[nameEnd+1:])
-	return len(fields) > 1 && fields[1] == strconv.Itoa(parent)
 }

@@ -1,21 +1,20 @@
 package vmdir
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/procfile"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
 // Identify returns the pid and start time of an existing process.
 func Identify(pid int) shim.Process {
-	p, _ := readStat(pid)
-	return shim.Process{PID: pid, Start: p.start}
+	p, _ := procfile.ReadStat(pid)
+	return shim.Process{PID: pid, Start: p.StartTicks}
 }
 
 // Alive reports whether a process still runs. A zombie counts while it has other threads. So the
@@ -24,78 +23,33 @@ func Alive(p shim.Process) bool {
 	if p.PID <= 0 {
 		return false
 	}
-	current, err := readStat(p.PID)
+	current, err := procfile.ReadStat(p.PID)
 	if err != nil {
 		return false
 	}
-	if current.start != p.Start {
+	if current.StartTicks != p.Start {
 		return false // another process has reused the pid
 	}
 
-	firstThreadEnded := current.state == 'Z' || current.state == 'X'
-	return !firstThreadEnded || current.threads > 1
+	firstThreadEnded := current.State == procfile.Zombie || current.State == procfile.Dead
+	return !firstThreadEnded || current.Threads > 1
 }
 
 // IsExiting reports whether the first thread of a process has begun its exit, or the process is gone.
 func IsExiting(p shim.Process) bool {
 	const exiting = 0x4 // PF_EXITING
 
-	current, err := readStat(p.PID)
+	current, err := procfile.ReadStat(p.PID)
 	if err != nil {
 		return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
 	}
-	return current.start != p.Start || current.flags&exiting != 0
+	return current.StartTicks != p.Start || current.Flags&exiting != 0
 }
 
 // Parent returns the pid of the present parent.
 func Parent(pid int) (int, error) {
-	s, err := readStat(pid)
-	return s.parent, err
-}
-
-type stats struct {
-	start   uint64
-	flags   uint64
-	parent  int
-	threads int
-	state   byte
-}
-
-// readStat reads fields 3, 4, 9, 20 and 22 of /proc/PID/stat; field 2 is in parentheses and
-// may hold anything.
-func readStat(pid int) (s stats, err error) {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return s, err
-	}
-
-	afterName := b[bytes.LastIndexByte(b, ')')+1:]
-	fields := bytes.Fields(afterName)
-	if len(fields) < 20 {
-		return s, fmt.Errorf("/proc/%d/stat: %q", pid, b)
-	}
-
-	// field returns the field with that number in proc(5).
-	field := func(number int) string {
-		const firstAfterName = 3
-		return string(fields[number-firstAfterName])
-	}
-
-	s.state = field(3)[0]
-	s.parent, err = strconv.Atoi(field(4))
-	if err != nil {
-		return s, err
-	}
-	s.flags, err = strconv.ParseUint(field(9), 10, 64)
-	if err != nil {
-		return s, err
-	}
-	s.threads, err = strconv.Atoi(field(20))
-	if err != nil {
-		return s, err
-	}
-	s.start, err = strconv.ParseUint(field(22), 10, 64)
-	return s, err
+	s, err := procfile.ReadStat(pid)
+	return s.Parent, err
 }
 
 // KillProcess sends SIGKILL to that process and to no other.

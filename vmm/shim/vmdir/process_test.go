@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // With this variable, the test binary ends its first thread, and continues in the others.
@@ -39,8 +41,8 @@ func TestAProcessWithoutItsFirstThread(t *testing.T) {
 	defer cmd.Process.Kill()
 	p := Identify(cmd.Process.Pid)
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-		now, err := readStat(p.PID)
-		if err == nil && now.state == 'Z' && now.threads > 1 {
+		now, err := procfile.ReadStat(p.PID)
+		if err == nil && now.State == procfile.Zombie && now.Threads > 1 {
 			break
 		}
 		if time.Now().After(end) {
@@ -58,7 +60,7 @@ func TestAProcessWithoutItsFirstThread(t *testing.T) {
 			t.Fatal("killed, it counts as alive")
 		}
 	}
-	if now, err := readStat(p.PID); err != nil || now.state != 'Z' { // not reaped yet
+	if now, err := procfile.ReadStat(p.PID); err != nil || now.State != procfile.Zombie { // not reaped yet
 		t.Errorf("%+v %v", now, err)
 	}
 	if err := cmd.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // openFiles has a user for each file that is open on this machine. The paths in /proc would not do, because virtiofsd and
@@ -58,22 +60,11 @@ func (o *openFiles) add(path, user string) {
 	}
 }
 
-// addMappings adds the lines of a file such as "7f00-7f01 rw-s 00000000 fe:00 1234   /srv/db".
+// addMappings adds the files in the file maps of a process.
 func (o *openFiles) addMappings(maps, user string) {
-	content, _ := os.ReadFile(maps)
-	for line := range strings.Lines(string(content)) {
-		before, path, isFile := strings.Cut(strings.TrimSuffix(line, "\n"), " /")
-		if !isFile {
-			continue
-		}
-		o.byPath["/"+path] = user
-
-		var skipped string
-		var major, minor uint32
-		var inode uint64
-		if _, err := fmt.Sscanf(before, "%s %s %s %x:%x %d", &skipped, &skipped, &skipped, &major, &minor, &inode); err == nil {
-			o.byID[fileID{device: unix.Mkdev(major, minor), inode: inode}] = user
-		}
+	for _, mapping := range procfile.ReadMappings(maps) {
+		o.byPath[mapping.Path] = user
+		o.byID[fileID{device: unix.Mkdev(mapping.Major, mapping.Minor), inode: mapping.Inode}] = user
 	}
 }
 

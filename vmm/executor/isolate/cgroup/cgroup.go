@@ -42,6 +42,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // Tree is the cgroups of one daemon.
@@ -392,24 +394,10 @@ func (s system) remountIfHidden() error {
 }
 
 // findCgroup2Mount returns where the root of cgroup2 is mounted, or "", and the options of the file system.
-// A line of mountinfo looks like this:
-//
-//	30 25 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw
 func findCgroup2Mount(mountinfo string) (mountPoint, options string) {
-	const (
-		rootField       = 3 // the directory of the file system that is mounted
-		mountPointField = 4
-	)
-
-	for line := range strings.Lines(mountinfo) {
-		mount, fileSystem, _ := strings.Cut(line, " - ")
-		if !strings.HasPrefix(fileSystem, "cgroup2 ") {
-			continue
-		}
-		fields := strings.Fields(mount)
-		if len(fields) > mountPointField && fields[rootField] == "/" {
-			typeSourceOptions := strings.Fields(fileSystem)
-			return fields[mountPointField], typeSourceOptions[len(typeSourceOptions)-1]
+	for _, mount := range procfile.ParseMounts(mountinfo) {
+		if mount.Type == "cgroup2" && mount.Root == "/" {
+			return mount.Point, mount.Options
 		}
 	}
 	return "", ""

@@ -29,7 +29,7 @@ var groups = []struct{ name, dirs string }{
 		"core/schedule core/sorted core/text core/vmspec"},
 	{"the executor", "vmm/executor"},
 	{"the parts of a host", "vmm vmm/executor/isolate vmm/executor/migrate vmm/executor/vfio"},
-	{"foundations", "nixflake proto vmm/distro vmm/durable vmm/mark vmm/procfile vmm/testtier"},
+	{"foundations", "nixflake proto vmm/ctxtime vmm/distro vmm/durable vmm/mark vmm/procfile vmm/testtier"},
 }
 
 // forbiddenImports lists the imports that the groups would allow, as patterns for matchesAny.
@@ -53,7 +53,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 	{
 		from:   "rpc/client rpc/client/controller rpc/mtls",
 		to:     "core core/* vmm vmm/* proto/blixard/log/* rpc/apierr rpc/resource rpc/deploy rpc/deploy/*",
-		except: "vmm/durable",
+		except: "vmm/ctxtime vmm/durable",
 		reason: "other programs import these packages",
 	},
 	{

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/ingress"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -53,10 +54,8 @@ type Notifier struct {
 func (n *Notifier) Run(ctx context.Context) {
 	delay := checkInterval
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, delay) {
 			return
-		case <-time.After(delay):
 		}
 
 		delay = checkInterval

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 )
 
@@ -22,10 +23,8 @@ func (s *Images) RefreshKernel(ctx context.Context) {
 	const retryInterval = 5 * time.Second
 
 	for s.refreshKernelOnce(ctx) != nil {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, retryInterval) {
 			return
-		case <-time.After(retryInterval):
 		}
 	}
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
 
@@ -307,10 +308,8 @@ func (s *Images) announceAndWait(ctx context.Context, digest string, size uint64
 				"check 'blixard cluster status', then upload the file again; this server has it already")
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return nil, context.Cause(ctx)
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -117,10 +118,8 @@ func (s vmService) awaitDiskDeletion(ctx context.Context, view *cluster.State, u
 
 // awaitChange returns the local state once it has changed, but not before a pause.
 func (s vmService) awaitChange(ctx context.Context, from *cluster.State, pause time.Duration) (*cluster.State, error) {
-	select {
-	case <-ctx.Done():
+	if !ctxtime.Sleep(ctx, pause) {
 		return nil, ctx.Err()
-	case <-time.After(pause):
 	}
 
 	for {

@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 type watchService struct{ store backend.Store }
@@ -429,10 +430,8 @@ func deltaFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (d
 // nextView returns the local state once its revision exceeds after. If nothing changes until beat,
 // nextView returns the result of a linearizable read.
 func (s watchService) nextView(ctx context.Context, after uint64, beat time.Time) (*cluster.State, error) {
-	select {
-	case <-ctx.Done():
+	if !ctxtime.Sleep(ctx, watchPause) {
 		return nil, context.Cause(ctx)
-	case <-time.After(watchPause):
 	}
 
 	wait, cancel := context.WithDeadline(ctx, beat)
@@ -447,10 +446,8 @@ func (s watchService) nextView(ctx context.Context, after uint64, beat time.Time
 	}
 
 	// Await may return slightly before the beat.
-	select {
-	case <-ctx.Done():
+	if !ctxtime.Sleep(ctx, time.Until(beat)) {
 		return nil, context.Cause(ctx)
-	case <-time.After(time.Until(beat)):
 	}
 	return s.readWithQuorum(ctx)
 }

@@ -21,6 +21,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // Node is the node behind the handlers. All methods are safe for concurrent use. An *apierr.Refusal
@@ -258,10 +259,8 @@ func (s Store) Announce(ctx context.Context, op *logv1.AnnounceArtifactOp) (*log
 			return change.Response.GetArtifact(), change.Err
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, retryInterval) {
 			return nil, change.Err
-		case <-time.After(retryInterval):
 		}
 	}
 }
@@ -288,10 +287,8 @@ func (s Store) AwaitVolume(ctx context.Context, uid string) (*logv1.ClusterVolum
 			return nil, errors.New("the volume's host has not confirmed the upload")
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return nil, context.Cause(ctx)
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // Deletion is the request of an admin to delete backups. All fields are required.
@@ -110,7 +111,7 @@ func (d *Deletion) awaitLock(ctx context.Context, worker *Worker) (lockSession u
 		}
 
 		d.Step("waiting for the backups that are under way")
-		if !sleep(ctx, pollInterval) {
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return 0, context.Cause(ctx)
 		}
 	}

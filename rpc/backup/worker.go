@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -63,7 +64,7 @@ type Worker struct {
 // Run works until ctx ends. A task that is under way then is canceled, and does not count as a failure.
 func (w *Worker) Run(ctx context.Context) {
 	pause := pollInterval
-	for sleep(ctx, pause) {
+	for ctxtime.Sleep(ctx, pause) {
 		view, err := w.Store.State(ctx, backend.Stale)
 		if err != nil || !corebackup.IsEnabled(view) {
 			continue
@@ -205,7 +206,7 @@ func (w *Worker) record(ctx context.Context, lockSession uint64, op *logv1.Recor
 		if err == nil || hasLostLock(err) {
 			return err
 		}
-		if !sleep(ctx, pollInterval) {
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
 		}
 	}
@@ -243,7 +244,7 @@ func repeat(ctx context.Context, interval time.Duration, f func(context.Context)
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for sleep(ctx, interval) {
+		for ctxtime.Sleep(ctx, interval) {
 			f(ctx)
 		}
 	})
@@ -251,15 +252,5 @@ func repeat(ctx context.Context, interval time.Duration, f func(context.Context)
 	return func() {
 		cancel()
 		running.Wait()
-	}
-}
-
-// sleep waits, and reports whether ctx has lasted that long.
-func sleep(ctx context.Context, duration time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(duration):
-		return true
 	}
 }

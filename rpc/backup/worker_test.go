@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // loneServer is a leader with a real state, which applies each command at once. Its tests run on the fake clock of synctest.
@@ -104,7 +105,7 @@ func TestWorkerWritesNothingUntilTheNextBackup(t *testing.T) {
 func TestWorkerKeepsItsResultThroughAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startWorker(t, func(ctx context.Context, _ func(uint64)) error {
-			sleep(ctx, 10*time.Minute)
+			ctxtime.Sleep(ctx, 10*time.Minute)
 			return ctx.Err()
 		})
 		time.Sleep(9 * time.Minute)
@@ -140,11 +141,11 @@ func TestWorkerCancelsItsTaskWhenBackupsAreDisabled(t *testing.T) {
 func TestWorkerFailsATaskWithoutProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startWorker(t, func(ctx context.Context, progress func(uint64)) error {
-			sleep(ctx, time.Hour)
+			ctxtime.Sleep(ctx, time.Hour)
 			progress(minProgressBytes)
 
 			// A hostile host sends just enough to keep its connection.
-			for total := uint64(minProgressBytes); sleep(ctx, 50*time.Minute); total++ {
+			for total := uint64(minProgressBytes); ctxtime.Sleep(ctx, 50*time.Minute); total++ {
 				progress(total)
 			}
 			return ctx.Err()

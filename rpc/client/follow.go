@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // FollowResources watches the cluster from req.Revision on, and calls f with each complete step: all
@@ -146,10 +147,8 @@ func (b *backoff) awaitRetry(ctx context.Context, err error) bool {
 		b.client.Interrupted(err)
 	}
 
-	select {
-	case <-ctx.Done():
+	if !ctxtime.Sleep(ctx, b.pause) {
 		return false
-	case <-time.After(b.pause):
 	}
 	b.pause = min(2*b.pause, maxRetryPause)
 	return true

@@ -15,6 +15,7 @@ import (
 
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // The pause between two attempts of a call or a stream doubles from firstRetryPause to maxRetryPause.
@@ -93,10 +94,8 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 		}
 
 		c.cursor.advanceFrom(at)
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pause/2+rand.N(pause)) {
 			return nil, err // more useful than the deadline
-		case <-time.After(pause/2 + rand.N(pause)):
 		}
 	}
 }

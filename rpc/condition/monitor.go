@@ -22,6 +22,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/storage/ext4/summary"
 )
@@ -64,10 +65,8 @@ func (m *Monitor) Latest() Report {
 func (m *Monitor) Run(ctx context.Context) {
 	// The first round comes early, or the alerts of a server that has restarted would count as resolved.
 	for pause := time.Second; ; {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 
 		if view := m.Store.Recent(); view != nil {

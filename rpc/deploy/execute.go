@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // Observer shows the progress of a rollout, and sets its time limits.
@@ -54,10 +55,7 @@ func Execute(ctx context.Context, c *client.Client, lockSession uint64, r *rollo
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Duration(step.PauseMs) * time.Millisecond):
-		}
+		ctxtime.Sleep(ctx, time.Duration(step.PauseMs)*time.Millisecond)
 		if !step.Repeated {
 			recovers := r.Failure != nil
 			stepCtx = client.IfSession(o.BeginStep(step.Request, recovers), lockSession)

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // cluster.State.AllowedUse decides about each request for the data of a VM between two nodes. A
@@ -137,10 +138,8 @@ func (g *Gate) requestTicket(ctx context.Context, use access.TicketUse, address 
 			timeout *= 2
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, time.Duration(attempt)*ticketRetryStep) {
 			return nil, fmt.Errorf("no leader has issued a ticket: %v", err)
-		case <-time.After(time.Duration(attempt) * ticketRetryStep):
 		}
 	}
 }

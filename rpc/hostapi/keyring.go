@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // The secrets that encrypt records are not in the log, so the servers copy them to each other directly.
@@ -135,10 +136,8 @@ func (k *Keys) secretsAndState(ctx context.Context) ([]string, *cluster.State, e
 // AwaitSecrets returns when a server that has started or joined has the secrets of the others, or when ctx ends.
 func (k *Keys) AwaitSecrets(ctx context.Context) {
 	for pause := firstMergePause; ; pause = min(2*pause, maxMergePause) {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 
 		if err := k.mergeKeyrings(ctx); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // Logs provides the console logs and build logs of this host's VMs.
@@ -124,10 +125,8 @@ func (p *pendingLog) awaitLog() (Log, error) {
 			return log, err
 		}
 
-		select {
-		case <-p.ctx.Done():
+		if !ctxtime.Sleep(p.ctx, logPollInterval) {
 			return nil, p.ctx.Err()
-		case <-time.After(logPollInterval):
 		}
 	}
 }

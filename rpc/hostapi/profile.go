@@ -18,6 +18,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -143,10 +144,8 @@ func recordProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, w io.
 		defer runtime.SetBlockProfileRate(0)
 	}
 
-	select {
-	case <-ctx.Done():
+	if !ctxtime.Sleep(ctx, duration) {
 		return ctx.Err()
-	case <-time.After(duration):
 	}
 
 	if req.Kind == "cpu" {

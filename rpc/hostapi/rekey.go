@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -92,10 +93,8 @@ func (k *Keys) awaitEvicted(ctx context.Context) (*cluster.State, error) {
 		}
 
 		hadLeft = false
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, evictionPollInterval) {
 			return nil, apierr.Unavailable("the evicted server "+listener.Name+" has not left the group of servers yet", "repeat the command")
-		case <-time.After(evictionPollInterval):
 		}
 	}
 }

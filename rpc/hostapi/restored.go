@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // An operator has confirmed that the machines of the old cluster stay off, but one may be switched on again. So the
@@ -52,10 +53,8 @@ func (take ProofHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // is the leader. CallOldMachines returns when ctx ends.
 func CallOldMachines(ctx context.Context, node backend.Node, t *mtls.TLS) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, oldMachineInterval) {
 			return
-		case <-time.After(oldMachineInterval):
 		}
 
 		status := node.Status()

@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // A revocation is committed before it is enforced. Each server admits callers by its own copy of the state, an open
@@ -119,10 +120,8 @@ func (k *Keys) awaitRouted(ctx context.Context, revision uint64) error {
 	defer cancel()
 
 	for k.store.Identity().Host && k.store.Status().RoutedRevision < revision {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, routerPollInterval) {
 			return errors.New("has not applied the present filters")
-		case <-time.After(routerPollInterval):
 		}
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/tails"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // This file makes the calls for package tails, which has the model and the rules.
@@ -103,7 +104,7 @@ func (s service) ListTails(_ context.Context, req *hostv1.ListTailsRequest) (*ho
 // SweepTails forgets the tails of deleted VMs until ctx ends. Then it forgets all, because the node may join another
 // cluster, which has the same uids.
 func (c *Client) SweepTails(ctx context.Context) {
-	for pause(ctx, tailsSweep) {
+	for ctxtime.Sleep(ctx, tailsSweep) {
 		if view, err := c.store.State(ctx, staleRead); err == nil {
 			c.tails.mu.Lock()
 			c.tails.store.Sweep(view)
@@ -119,7 +120,7 @@ func (c *Client) SweepTails(ctx context.Context) {
 // SendTails sends the output of the VMs on this host, which has the id self, to their keepers until ctx ends.
 func (c *Client) SendTails(ctx context.Context, self uint64, source tails.Source) {
 	sender := tails.NewSender(self, source)
-	for pause(ctx, tailsRound) {
+	for ctxtime.Sleep(ctx, tailsRound) {
 		batches := sender.NextRound(c.store.Status().Servers)
 		saved := make([][]bool, len(batches))
 		var calls sync.WaitGroup
@@ -176,14 +177,4 @@ func (c *Client) listTails(ctx context.Context, keeper *logv1.Node, uid, contain
 		list = append(list, tails.Tail{Incarnation: t.Incarnation, Node: t.Node, Data: t.Data, Position: t.Position, SavedAt: t.SaveTime.AsTime().UnixNano()})
 	}
 	return list
-}
-
-// pause waits for a duration, and reports whether ctx is still active.
-func pause(ctx context.Context, duration time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(duration):
-		return true
-	}
 }

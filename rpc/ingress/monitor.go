@@ -25,6 +25,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -65,10 +66,8 @@ func (m *Monitor) GetIngress(ctx context.Context, req *blixardv1.GetIngressReque
 // Run keeps the result of Certificates up to date, until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return
-		case <-time.After(pollInterval):
 		}
 		if view := m.Store.Recent(); view != nil {
 			m.poll(ctx, view)

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // The limits of probeProcess.
@@ -70,7 +71,7 @@ func (o *peer) sendLoop() {
 		if err != nil {
 			o.peers.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
 			o.queue.take() // the messages are stale by now, so drop them
-			o.sleep(backoff)
+			ctxtime.Sleep(o.ctx, backoff)
 			backoff = min(2*backoff, lastBackoff)
 			continue
 		}
@@ -111,13 +112,6 @@ func (o *peer) awaitMessages() bool {
 			}
 		}
 		idle.Stop()
-	}
-}
-
-func (o *peer) sleep(d time.Duration) {
-	select {
-	case <-o.ctx.Done():
-	case <-time.After(d):
 	}
 }
 
@@ -239,7 +233,7 @@ func (o *peer) probeProcess() {
 			go o.peers.cfg.Log.Info("the process of a peer has ended", "peer", o.id, "address", o.address, "lane", o.lane)
 			return
 		case wasDropped(err):
-			o.sleep(probePause)
+			ctxtime.Sleep(o.ctx, probePause)
 		default:
 			return // unreachable, or rejected by a running process
 		}

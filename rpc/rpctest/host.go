@@ -20,6 +20,7 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -155,10 +156,8 @@ func (r *logReader) Read(b []byte) (int, error) {
 			return 0, io.EOF
 		}
 
-		select {
-		case <-r.ctx.Done():
+		if !ctxtime.Sleep(r.ctx, 5*time.Millisecond) {
 			return 0, r.ctx.Err()
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }

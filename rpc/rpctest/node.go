@@ -25,6 +25,7 @@ import (
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // Node is one node of a World. Set the fields of the first group, and call StartCluster.
@@ -82,12 +83,10 @@ func (n *Node) awaitQuorum(ctx context.Context) error {
 		return nil
 	}
 
-	select {
-	case <-ctx.Done():
+	if !ctxtime.Sleep(ctx, delay) {
 		return ctx.Err()
-	case <-time.After(delay):
-		return nil
 	}
+	return nil
 }
 
 func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
@@ -141,10 +140,8 @@ func (n *Node) Await(ctx context.Context, after uint64) (*cluster.State, error) 
 		if view.Revision() > after {
 			return view, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 5*time.Millisecond) {
 			return view, ctx.Err()
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }

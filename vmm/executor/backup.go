@@ -10,6 +10,7 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage/backup"
@@ -39,7 +40,7 @@ func (h *Host) CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest
 		}
 
 		mayWait := errors.Is(err, errStillStarting) && time.Now().Before(deadline)
-		if !mayWait || !sleep(ctx, captureStartPoll) {
+		if !mayWait || !ctxtime.Sleep(ctx, captureStartPoll) {
 			return err
 		}
 	}

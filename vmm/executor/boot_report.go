@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/guestconn"
 	"github.com/blixard/blixard/vmm/nix"
@@ -168,7 +169,7 @@ func (w *bootWatcher) poll(ctx context.Context, changed func()) {
 	var last *logv1.BootReport
 	var delay time.Duration
 	var budget reportBudget
-	for sleep(ctx, delay) {
+	for ctxtime.Sleep(ctx, delay) {
 		delay = bootPoll
 		if report := w.readNewest(ctx); !proto.Equal(report, last) {
 			last = report

@@ -15,6 +15,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
@@ -168,7 +169,7 @@ func (p *prefetcher) run(ctx context.Context, h *Host) {
 			fetched = wanted
 		} else {
 			fetched = nil
-			sleep(ctx, prefetchRetry)
+			ctxtime.Sleep(ctx, prefetchRetry)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
@@ -266,7 +267,7 @@ func killUntilEnded(ctx context.Context, instances []string, serversDir string) 
 			return nil
 		}
 
-		if !sleep(ctx, 20*time.Millisecond) {
+		if !ctxtime.Sleep(ctx, 20*time.Millisecond) {
 			return remaining
 		}
 	}

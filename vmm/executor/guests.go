@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -48,7 +49,7 @@ func (h *Host) awaitThaw(ctx context.Context, uid string) error {
 		if time.Now().After(deadline) {
 			return errSuspended
 		}
-		if !sleep(ctx, poll) {
+		if !ctxtime.Sleep(ctx, poll) {
 			return ctx.Err()
 		}
 	}

@@ -458,16 +458,6 @@ func (h *Host) runEvery(interval time.Duration, do func()) {
 	}
 }
 
-// sleep waits for a duration, and reports whether it has passed before the end of ctx.
-func sleep(ctx context.Context, duration time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(duration):
-		return true
-	}
-}
-
 func (h *Host) warnIfError(what string, err error) {
 	if err != nil {
 		h.cfg.Log.Warn(what, "err", err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/shim"
@@ -101,7 +102,7 @@ func awaitDead(ctx context.Context, conn *shimclient.Shim, run string) bool {
 
 	// Processes may outlast the connection to the shim.
 	for delay := time.Millisecond; !shimclient.Dead(run); delay = min(2*delay, 200*time.Millisecond) {
-		if !sleep(ctx, delay) {
+		if !ctxtime.Sleep(ctx, delay) {
 			return false
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/meminfo"
 	"github.com/blixard/blixard/vmm/procfile"
 )
@@ -196,7 +197,7 @@ func (v *vm) watchMemory(ctx context.Context) {
 		}
 	}
 	v.h.workers.Go(func() {
-		for sleep(ctx, time.Duration(vmm.MemorySampleInterval)) {
+		for ctxtime.Sleep(ctx, time.Duration(vmm.MemorySampleInterval)) {
 			v.q.push(takeSample)
 		}
 	})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/network/netplan"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -27,10 +28,8 @@ var errGuestIsBusy = errors.New("the guest can't answer now")
 func (v *vm) watchSockets(ctx context.Context) {
 	begin := time.Now()
 	for interval := minSocketsInterval; ; {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, interval) {
 			return
-		case <-time.After(interval):
 		}
 
 		interval = maxSocketsInterval

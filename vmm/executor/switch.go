@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/guestconn"
 )
 
@@ -74,7 +75,7 @@ func (v *vm) continueSwitch() {
 
 	v.h.workers.Go(func() {
 		err := ask()
-		for !isAnswerOfSwitch(err) && sleep(ctx, switchRetry) {
+		for !isAnswerOfSwitch(err) && ctxtime.Sleep(ctx, switchRetry) {
 			err = ask()
 		}
 		v.q.push(func() {

@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/firecracker"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -119,7 +120,7 @@ func (h *Host) retestTools() {
 	h.testedTools()
 
 	delay := minRetest
-	for sleep(h.ctx, delay) {
+	for ctxtime.Sleep(h.ctx, delay) {
 		h.findTools(laterTestTimeout)
 		delay = min(2*delay, maxRetest)
 	}

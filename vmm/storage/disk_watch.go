@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -22,11 +24,9 @@ const (
 func WatchDisk(ctx context.Context, dir string, changed func(hangs bool)) {
 	probe := diskProbe{dir: dir}
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, probeInterval) {
 			probe.close()
 			return
-		case <-time.After(probeInterval):
 		}
 
 		returned := make(chan struct{})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
@@ -281,10 +282,8 @@ func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) 
 			return desiredVolumes, err
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return nil, err
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // openCredentials reads the node's key. A node without an identity gets a new key: with the old
@@ -72,7 +73,7 @@ const (
 // keepCertificate renews the node's certificate until ctx ends.
 func (d *daemon) keepCertificate(ctx context.Context) {
 	var lastWarning time.Time
-	for sleep(ctx, renewalInterval) {
+	for ctxtime.Sleep(ctx, renewalInterval) {
 		err := d.renewCertificate(ctx)
 		if ctx.Err() != nil || time.Since(lastWarning) < warningInterval {
 			continue

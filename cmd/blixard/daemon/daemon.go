@@ -366,13 +366,3 @@ func (d *daemon) stopServer(timeout time.Duration) error {
 	}
 	return err
 }
-
-// sleep waits for a duration, and reports whether ctx is still active.
-func sleep(ctx context.Context, duration time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(duration):
-		return true
-	}
-}

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"syscall"
 	"time"
+
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // inhibitSleep keeps this machine from suspending. A host that sleeps past its deadline would wake
@@ -31,7 +33,7 @@ func keepInhibitor(ctx context.Context, log *slog.Logger) {
 			log.Warn("can't prevent this machine from suspending: make sure that it never does", "why", why)
 			logged = why
 		}
-		if !sleep(ctx, delay) {
+		if !ctxtime.Sleep(ctx, delay) {
 			return
 		}
 	}

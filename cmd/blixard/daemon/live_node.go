@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim/lease"
@@ -103,7 +104,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.DiskContents, in *loop.
 // keepServersConnected keeps the connections to all other servers open for the next election, until ctx ends.
 func (d *daemon) keepServersConnected(ctx context.Context, l *nodeLoop) {
 	const interval = 5 * time.Second
-	for sleep(ctx, interval) {
+	for ctxtime.Sleep(ctx, interval) {
 		for _, server := range l.status.Load().Servers {
 			d.peers.KeepOpen(server)
 		}
@@ -228,10 +229,8 @@ func runWorker(ctx context.Context, log *slog.Logger, work func(context.Context)
 		}
 		log.Error("a bug in Blixard has interrupted background work, which starts again in a minute", "cause", bug.Cause)
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, time.Minute) {
 			return
-		case <-time.After(time.Minute):
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/network/dns"
 	"github.com/blixard/blixard/vmm/network/links"
 )
@@ -177,7 +178,7 @@ func memberService(servers *client.Client) logv1connect.MemberServiceClient {
 // awaitLeader waits until the node has a leader, so that the client's next request succeeds.
 func (d *daemon) awaitLeader(ctx context.Context) error {
 	for d.Status().Leader == 0 {
-		if !sleep(ctx, 10*time.Millisecond) {
+		if !ctxtime.Sleep(ctx, 10*time.Millisecond) {
 			return ctx.Err()
 		}
 	}

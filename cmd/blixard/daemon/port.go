@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
@@ -359,7 +360,7 @@ func (d *daemon) logWait(ctx context.Context, l *nodeLoop) {
 	d.log.Info("this server has a new address, and asks the other servers to record it")
 
 	var logged core.Wait
-	for sleep(ctx, interval) {
+	for ctxtime.Sleep(ctx, interval) {
 		wait := l.status.Load().Wait
 		if wait == 0 {
 			d.log.Info("this server takes part in the cluster at its new address")

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -45,7 +46,7 @@ func (d *daemon) followPromotion(ctx context.Context, host *liveNode) {
 		}
 
 		d.log.Warn("failed to become a server; trying again", "error", err)
-		if !sleep(ctx, pause) {
+		if !ctxtime.Sleep(ctx, pause) {
 			return
 		}
 	}

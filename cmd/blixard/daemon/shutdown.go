@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/core/loop"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -72,7 +73,7 @@ func (f shutdownFiles) isRequested() bool {
 
 // followShutdown passes each change of the marker to the node, until ctx ends.
 func (f shutdownFiles) followShutdown(ctx context.Context, in *loop.Inbox, requested bool) {
-	for sleep(ctx, shutdownPoll) {
+	for ctxtime.Sleep(ctx, shutdownPoll) {
 		if f.isRequested() != requested {
 			requested = !requested
 			in.Put(core.Shutdown{Cancel: !requested})
@@ -274,7 +275,7 @@ func (s *shutdown) awaitDaemon(ctx context.Context) (done bool, err error) {
 			return true, EndRouters(ctx, s.cfg.RunDir, router.Leave) // a daemon does that when it stops
 		}
 
-		if !sleep(ctx, shutdownPoll) {
+		if !ctxtime.Sleep(ctx, shutdownPoll) {
 			return false, context.Cause(ctx)
 		}
 	}

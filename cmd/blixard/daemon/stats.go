@@ -12,6 +12,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/executor"
 )
 
@@ -62,7 +63,7 @@ func (d *daemon) recordStats(ctx context.Context, live *liveNode) {
 		}
 		live.stats.add(now)
 
-		if !sleep(ctx, delay) {
+		if !ctxtime.Sleep(ctx, delay) {
 			return
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -31,10 +32,8 @@ func poll(ctx context.Context, nodes []*Node, try func() error) error {
 			}
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("not ready in time: %w", err)
-		case <-time.After(pollInterval):
 		}
 	}
 }

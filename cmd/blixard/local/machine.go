@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -388,10 +389,8 @@ func (m *Machine) lock(ctx context.Context) (*os.File, error) {
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return f, err
 		}
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 50*time.Millisecond) {
 			return nil, fmt.Errorf("another command starts or stops the local cluster: %w", context.Cause(ctx))
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -238,15 +239,7 @@ func (r *tortureRun) runStorms(storms []torture.Storm) bool {
 func (r *tortureRun) now() time.Duration { return time.Since(r.start) }
 
 // sleep reports whether the run continues.
-func (r *tortureRun) sleep(d time.Duration) bool { return sleepUnlessDone(r.ctx, d) }
-
-func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
+func (r *tortureRun) sleep(d time.Duration) bool { return ctxtime.Sleep(r.ctx, d) }
 
 // say prints progress. The time of day is for a comparison with the logs.
 func (r *tortureRun) say(format string, args ...any) {
@@ -268,7 +261,7 @@ func (r *tortureRun) repeat(pause time.Duration, f func()) (stop func()) {
 		defer r.failOnPanic()
 		for ctx.Err() == nil {
 			f()
-			sleepUnlessDone(ctx, pause)
+			ctxtime.Sleep(ctx, pause)
 		}
 	})
 

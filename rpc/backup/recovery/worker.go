@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -72,12 +73,10 @@ func (w *Worker) Run(ctx context.Context) {
 
 func (w *Worker) repeat(ctx context.Context, pause time.Duration, work func(context.Context)) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
-			work(gate.AsServer(ctx, w.Store.Identity()))
 		}
+		work(gate.AsServer(ctx, w.Store.Identity()))
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // command is one run of restic.
@@ -152,10 +154,8 @@ func (c *Client) watch(ctx context.Context, pid int, stop func(error)) {
 
 	var before uint64
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, c.stallTimeout) {
 			return
-		case <-time.After(c.stallTimeout):
 		}
 
 		transferred, err := transferredBytes(pid)

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // A deploy may have given the work of a saved VM to another one. Suppose that the service db was renamed to postgres
@@ -263,7 +264,7 @@ func (r *run) awaitDeletion(ctx context.Context, vm *logv1.VM) error {
 		if err == nil && view.VMByUID(vm.Uid) == nil {
 			return nil
 		}
-		if !pause(ctx) {
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return apierr.FailedPrecondition("the host of "+vm.Name+" has not confirmed its deletion",
 				"'blixard vm explain "+vm.Name+"' shows why; then run the restore again")
 		}

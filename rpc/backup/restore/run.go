@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup/populate"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -120,19 +121,9 @@ func (r *run) submit(ctx context.Context, cmd *logv1.Command) (*logv1.Response, 
 	requestID := client.NewRequestID(r.Store.Status().Applied)
 	for {
 		resp, err := r.Changes.Submit(ctx, requestID, proto.CloneOf(cmd))
-		if apierr.Code(err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM || !pause(ctx) {
+		if apierr.Code(err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM || !ctxtime.Sleep(ctx, pollInterval) {
 			return resp, err
 		}
-	}
-}
-
-// pause waits before the next attempt, and reports whether ctx allows one.
-func pause(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(pollInterval):
-		return true
 	}
 }
 
@@ -284,7 +275,7 @@ func (r *run) awaitStop(ctx context.Context, vm *logv1.VM) error {
 				return nil
 			}
 		}
-		if !pause(ctx) {
+		if !ctxtime.Sleep(ctx, pollInterval) {
 			return apierr.FailedPrecondition("the host of "+vm.Name+" has not confirmed its stop", "'blixard vm explain "+vm.Name+"' shows why")
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 const (
@@ -58,10 +59,8 @@ func (s *service) followLog(ctx context.Context, req *blixardv1.StreamVMLogsRequ
 			send(&webv1.FollowLogsResponse{Name: req.Name, Problem: problem})
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, logRetryPause) {
 			return
-		case <-time.After(logRetryPause):
 		}
 	}
 }

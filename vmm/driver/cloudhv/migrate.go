@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/executor/migrate"
@@ -186,10 +187,8 @@ func retry(ctx context.Context, try func() (isDone bool, _ error)) error {
 		if isDone, err := try(); isDone {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, retryInterval) {
 			return context.Cause(ctx)
-		case <-time.After(retryInterval):
 		}
 	}
 }

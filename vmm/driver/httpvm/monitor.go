@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
@@ -115,10 +116,8 @@ func (mon *Monitor) pollLoop(ctx context.Context, onState func(driver.State)) {
 		}
 
 		delay := mon.pollState(ctx, onState)
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, delay) {
 			return
-		case <-time.After(delay):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -131,10 +132,8 @@ func (mon *Monitor) LoadMemory(ctx context.Context, dir string) error {
 			return fmt.Errorf("%s can't load its guest: %w: %s", mon.name, err, log)
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, startPoll) {
 			return ctx.Err()
-		case <-time.After(startPoll):
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/executor/migrate"
@@ -97,10 +98,8 @@ func (mon *Monitor) connectLoop(ctx context.Context) {
 			delay = reconnectDelay
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, delay) {
 			return
-		case <-time.After(delay):
 		}
 		delay = min(delay+delay/16, maxConnectDelay)
 	}

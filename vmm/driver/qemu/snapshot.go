@@ -11,6 +11,7 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/storage"
@@ -189,10 +190,8 @@ func (mon *Monitor) dialIncoming(ctx context.Context) (net.Conn, error) {
 			return nil, err
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 10*time.Millisecond) {
 			return nil, ctx.Err()
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
@@ -220,10 +219,8 @@ func (mon *Monitor) waitForTransfer(ctx context.Context, wantStatus string) erro
 		if time.Now().After(deadline) {
 			return fmt.Errorf("QEMU does not complete the transfer: the state is %s, %s", status, migration.Status)
 		}
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 2*time.Millisecond) {
 			return ctx.Err()
-		case <-time.After(2 * time.Millisecond):
 		}
 	}
 }

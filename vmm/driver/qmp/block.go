@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // This file has the commands for block nodes and NBD exports that captures and mirrors share.
@@ -92,10 +94,8 @@ func (c *Client) Unexport(ctx context.Context) error {
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 20*time.Millisecond) {
 			return fmt.Errorf("QEMU still accepts writes to %v: %w", remaining, ctx.Err())
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // # How a disk moves with its guest
@@ -145,10 +147,8 @@ func (c *Client) CompleteMirrors(ctx context.Context, drives []string) error {
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 5*time.Millisecond) {
 			return fmt.Errorf("the disks are not synchronised yet: %w", ctx.Err())
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }
@@ -209,10 +209,8 @@ func (c *Client) removeMirrorJobs(ctx context.Context) error {
 			}
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 10*time.Millisecond) {
 			return fmt.Errorf("the mirror of a disk does not end: %w", ctx.Err())
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -125,6 +126,6 @@ func (a *Agents) WaitUntilUp(ctx context.Context, run string, alive func() bool)
 		if ctx.Err() != nil || !alive() {
 			return err
 		}
-		pause(ctx, agentRetry)
+		ctxtime.Sleep(ctx, agentRetry)
 	}
 }

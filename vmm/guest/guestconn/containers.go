@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
@@ -32,7 +33,7 @@ func (a *Agents) WatchContainers(ctx context.Context, run string, names []string
 		defer close(newest)
 		for ctx.Err() == nil {
 			a.watchForAWhile(ctx, run, newest)
-			pause(ctx, agentRetry)
+			ctxtime.Sleep(ctx, agentRetry)
 		}
 	}()
 
@@ -44,7 +45,7 @@ func (a *Agents) WatchContainers(ctx context.Context, run string, names []string
 		}
 		last = states
 		report(reportsOf(names, states))
-		pause(ctx, limit.delayAfter(time.Now()))
+		ctxtime.Sleep(ctx, limit.delayAfter(time.Now()))
 	}
 }
 
@@ -111,12 +112,4 @@ func (l *rateLimit) delayAfter(now time.Time) time.Duration {
 	debt := max(l.fullAt.Sub(now), 0) + reportInterval
 	l.fullAt = now.Add(debt)
 	return max(debt-time.Duration(l.burst)*reportInterval, 0)
-}
-
-// pause waits for a time, or until ctx ends.
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -25,10 +26,8 @@ func (a *Agents) NotifyRestored(ctx context.Context, run string, r agent.Restore
 			return 0, err
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, agentRetry) {
 			return 0, err
-		case <-time.After(agentRetry):
 		}
 	}
 }

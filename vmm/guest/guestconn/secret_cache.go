@@ -11,6 +11,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -140,10 +141,8 @@ func (c *SecretCache) ensure(ctx context.Context, name string) error {
 		if failure == nil || ctx.Err() == nil {
 			failure = err
 		}
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pause) {
 			return failure
-		case <-time.After(pause):
 		}
 		pause = min(2*pause, maxPause)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -29,10 +30,8 @@ func (a *Agents) SetSecrets(ctx context.Context, run string, list []agent.Secret
 			return err
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, agentRetry) {
 			return fmt.Errorf("no agent has responded within %s; secrets require Blixard's agent in the guest", timeout)
-		case <-time.After(agentRetry):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/network/router"
 )
 
@@ -84,10 +85,7 @@ func (l *link) run(dial router.Dialer, path string, receive func(*link, []byte))
 			wait = shortest
 		}
 
-		select {
-		case <-l.ctx.Done():
-		case <-time.After(wait):
-		}
+		ctxtime.Sleep(l.ctx, wait)
 		wait = min(wait+wait/64, longest)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -293,10 +294,8 @@ func Watch(ctx context.Context, dir string, onState func(shim.State)) {
 			stopClosing()
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, redialInterval) {
 			return
-		case <-time.After(redialInterval):
 		}
 	}
 }
@@ -315,10 +314,8 @@ func awaitDead(ctx context.Context, dir string) error {
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, pause) {
 			return ctx.Err()
-		case <-time.After(pause):
 		}
 		pause = min(2*pause, maxPause)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -114,10 +115,8 @@ func connectStarted(ctx context.Context, dir string) (*Shim, error) {
 			return endedShim(dir), nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 10*time.Millisecond) {
 			return nil, fmt.Errorf("start VM in %s: it is running, but: %w", dir, err)
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

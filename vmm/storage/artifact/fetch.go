@@ -9,6 +9,7 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // Fetcher reads artifacts from the servers, which keep them for the cluster.
@@ -50,10 +51,8 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, artifact *blixardv1
 func (s *Store) fetchWithRetries(ctx context.Context, fetcher Fetcher, artifact *blixardv1.ImageRef) error {
 	var err error
 	for _, delay := range retryDelays {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, delay) {
 			return fmt.Errorf("fetch artifact %s: %w", shortDigest(artifact.Digest), ctx.Err())
-		case <-time.After(delay):
 		}
 
 		err = s.tryAddresses(ctx, fetcher, artifact)

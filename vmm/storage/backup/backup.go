@@ -10,6 +10,7 @@ import (
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage"
@@ -162,10 +163,8 @@ func abortIfStalled(send sendFunc, abort context.CancelCauseFunc) sendFunc {
 // watchSpace returns when ctx ends, or with an error when the capture uses space that guests may need.
 func (c *capture) watchSpace(ctx context.Context) error {
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, spaceInterval) {
 			return nil
-		case <-time.After(spaceInterval):
 		}
 
 		// The limit for an existing shortage is higher than the one at which guests are paused, so the backup ends first.

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -343,10 +344,8 @@ func (s *Store) lockName(ctx context.Context, name string) (*os.File, error) {
 	// Each name locks one byte of the same file. The lock only saves work, so any other error than EAGAIN is ignored.
 	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(crc32.ChecksumIEEE([]byte(name))), Len: 1}
 	for unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &lock) == unix.EAGAIN {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, lockInterval) {
 			return nil, errors.Join(ctx.Err(), file.Close())
-		case <-time.After(lockInterval):
 		}
 	}
 	return file, nil

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 type nodeConfirmOffCmd struct {
@@ -95,7 +96,7 @@ func awaitOff(cli *cmdclient.Client, confirmed *blixardv1.Node) (*blixardv1.Node
 		}
 
 		progress.Set("%s (%ds)", why, secondsSince(start))
-		if !pause(cli, pollInterval) {
+		if !ctxtime.Sleep(cli.Context(), pollInterval) {
 			return nil, unfinishedChange(cli, "confirm-off "+confirmed.GetName(), why)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // drainTimeout is the default --timeout of a drain. Each of many migrations can take a stop grace period
@@ -173,7 +174,7 @@ func awaitDrains(cli *cmdclient.Client, names []string) map[string]*drainState {
 			fmt.Fprintf(cli.Err, "draining %s\n", text)
 		}
 
-		if !pause(cli, interval) {
+		if !ctxtime.Sleep(cli.Context(), interval) {
 			break
 		}
 		interval = min(interval*3/2, time.Second)

@@ -15,6 +15,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 type removeCmd struct {
@@ -163,7 +164,7 @@ func awaitRemoved(cli *cmdclient.Client, removed *blixardv1.Node) error {
 	start := time.Now()
 	for !hasLeft(cli, removed) {
 		progress.Set("remove %s: the node leaves the group of servers (%ds)", removed.GetName(), secondsSince(start))
-		if !pause(cli, pollInterval) {
+		if !ctxtime.Sleep(cli.Context(), pollInterval) {
 			return unfinishedChange(cli, "remove "+removed.GetName(), "a majority of the servers must agree to the removal")
 		}
 	}
@@ -352,7 +353,7 @@ func awaitUnreachable(cli *cmdclient.Client, name string, wait bool) (*blixardv1
 		}
 
 		progress.Set("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, secondsSince(start))
-		if !pause(cli, 200*time.Millisecond) {
+		if !ctxtime.Sleep(cli.Context(), 200*time.Millisecond) {
 			return nil, cli.Context().Err()
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 type nodePromoteCmd struct {
@@ -131,7 +132,7 @@ func awaitVote(cli *cmdclient.Client, node *blixardv1.Node, change voteChange) (
 
 		why := cmp.Or(node.GetStatus().GetVoteMessage(), "a majority of the servers must agree")
 		progress.Set("%s (%ds)", why, secondsSince(start))
-		if !pause(cli, pollInterval) {
+		if !ctxtime.Sleep(cli.Context(), pollInterval) {
 			return nil, unfinishedChange(cli, action, why)
 		}
 	}

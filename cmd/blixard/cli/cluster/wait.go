@@ -14,17 +14,6 @@ import (
 // pollInterval is the pause between two polls during a change of the servers.
 const pollInterval = 100 * time.Millisecond
 
-// pause sleeps between two polls, and reports whether the wait may continue. It returns false as soon as the
-// command times out or is interrupted.
-func pause(cli *cmdclient.Client, interval time.Duration) bool {
-	select {
-	case <-time.After(interval):
-		return true
-	case <-cli.Context().Done():
-		return false
-	}
-}
-
 // wasInterrupted reports whether the user has ended a wait, as opposed to its timeout.
 func wasInterrupted(cli *cmdclient.Client) bool {
 	return errors.Is(cli.Context().Err(), context.Canceled)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // clearScreen moves the cursor to the top left corner, and erases the screen.
@@ -34,7 +35,7 @@ func ShowStats[T proto.Message](
 		return showLiveStats(cli, interval, first, sample, show)
 	}
 
-	if !cli.sleep(interval) {
+	if !ctxtime.Sleep(cli.parent, interval) {
 		return nil
 	}
 	second, err := sample()
@@ -46,7 +47,7 @@ func ShowStats[T proto.Message](
 
 // showLiveStats redraws the screen after each interval. A failed sample is shown in place of the table.
 func showLiveStats[T any](cli *Client, interval time.Duration, last T, sample func() (T, error), show func(last, now T) output.Table) error {
-	for cli.sleep(interval) {
+	for ctxtime.Sleep(cli.parent, interval) {
 		cli.restartTimeout() // the time limit applies to each sample
 		now, err := sample()
 		if err != nil && cli.parent.Err() != nil {
@@ -64,14 +65,4 @@ func showLiveStats[T any](cli *Client, interval time.Duration, last T, sample fu
 		last = now
 	}
 	return nil
-}
-
-// sleep waits for a duration, and reports whether that has passed without an interruption of the command.
-func (cli *Client) sleep(d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-cli.parent.Done():
-		return false
-	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // sessionRenewal is a quarter of the time after which the cluster ends a session.
@@ -66,10 +67,8 @@ func (cli *Client) acquireLock(lock string) (id uint64, _ error) {
 // renewSession renews a cluster session until ctx ends, and calls lost if the session has expired.
 func (cli *Client) renewSession(ctx context.Context, lost context.CancelCauseFunc, id uint64) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, sessionRenewal) {
 			return
-		case <-time.After(sessionRenewal):
 		}
 
 		_, err := cli.API.Session.RenewSession(ctx, &blixardv1.RenewSessionRequest{Id: id})

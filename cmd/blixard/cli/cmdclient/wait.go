@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // GoneReason explains the failure of a wait whose resource no longer exists.
@@ -92,9 +93,7 @@ func (cli *Client) awaitAll(all []*poller) {
 			cli.logStates(waiting)
 		}
 
-		select {
-		case <-time.After(interval - time.Since(roundStart)):
-		case <-cli.ctx.Done():
+		if !ctxtime.Sleep(cli.ctx, interval-time.Since(roundStart)) {
 			for _, w := range waiting {
 				w.fail(cli.unfinishedError(w))
 			}

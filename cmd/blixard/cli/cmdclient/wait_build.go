@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // buildLines follows a build log, so that the progress can show its last line.
@@ -28,10 +29,7 @@ func (cli *Client) followBuild(name string) *buildLines {
 		defer close(b.done)
 		for ctx.Err() == nil {
 			b.readLog(ctx, cli, name)
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Second):
-			}
+			ctxtime.Sleep(ctx, time.Second)
 		}
 	}()
 	return b

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
@@ -93,10 +94,8 @@ func (c *LogsCmd) followProject(cli *cmdclient.Client, vms []*blixardv1.VM, show
 			}()
 		}
 
-		select {
-		case <-cli.Context().Done():
+		if !ctxtime.Sleep(cli.Context(), 2*time.Second) {
 			return context.Cause(cli.Context())
-		case <-time.After(2 * time.Second):
 		}
 
 		// The logs continue during an outage, so the list may be stale or missing.

@@ -86,34 +86,47 @@ func (g *generator) BuiltInAlerts() (string, error) {
 // placeholderPattern matches {{ $labels.vm }} and {{ $value | humanize }}.
 var placeholderPattern = regexp.MustCompile(`\{\{[^$}]*\$(?:labels\.)?(\w+)[^}]*\}\}`)
 
-// PrometheusAlerts returns a section for each rule in docs/monitoring.
-func (g *generator) PrometheusAlerts() (string, error) {
-	type rule struct {
-		Alert, Expr, For    string
-		Labels, Annotations map[string]string
-	}
-	var file struct{ Groups []struct{ Rules []rule } }
+// An alertRule is a rule for Prometheus.
+type alertRule struct {
+	Alert, Expr, For    string
+	Labels, Annotations map[string]string
+}
+
+// alertRules returns the rules in docs/monitoring.
+func (g *generator) alertRules() (rules []alertRule, err error) {
 	text, err := g.readFile("docs/monitoring/alerts.yaml")
 	if err != nil {
-		return "", err
+		return nil, err
 	}
+	var file struct{ Groups []struct{ Rules []alertRule } }
 	if err := yaml.Unmarshal(text, &file); err != nil {
+		return nil, err
+	}
+
+	for _, group := range file.Groups {
+		rules = append(rules, group.Rules...)
+	}
+	return rules, nil
+}
+
+// PrometheusAlerts returns a section for each rule in docs/monitoring.
+func (g *generator) PrometheusAlerts() (string, error) {
+	rules, err := g.alertRules()
+	if err != nil {
 		return "", err
 	}
 
 	var out blocks
-	for _, group := range file.Groups {
-		for _, r := range group.Rules {
-			annotation := func(key string) string {
-				return g.describe(r.Alert, sentence(placeholderPattern.ReplaceAllString(r.Annotations[key], "<$1>")))
-			}
-			condition := "as soon as this is true:"
-			if r.For != "" {
-				condition = "when this has been true for " + r.For + ":"
-			}
-			out.add("### "+r.Alert, annotation("summary")+" "+annotation("description"),
-				"It fires as **"+r.Labels["severity"]+"** "+condition, codeBlock(strings.TrimSpace(r.Expr)))
+	for _, r := range rules {
+		annotation := func(key string) string {
+			return g.describe(r.Alert, sentence(placeholderPattern.ReplaceAllString(r.Annotations[key], "<$1>")))
 		}
+		condition := "as soon as this is true:"
+		if r.For != "" {
+			condition = "when this has been true for " + r.For + ":"
+		}
+		out.add("### "+r.Alert, annotation("summary")+" "+annotation("description"),
+			"It fires as **"+r.Labels["severity"]+"** "+condition, codeBlock(strings.TrimSpace(r.Expr)))
 	}
 	return out.String(), nil
 }

@@ -5,9 +5,16 @@ let
   modules = ../../../nixflake/modules;
 
   # `below` returns the options inside a value of the type, given the path of that value.
-  plain = description: { inherit description; below = _: [ ]; };
-  wrapper = words: step: inner: { description = "${words} ${inner.description}"; below = path: inner.below (path ++ step); };
-  withOptions = description: options: { inherit description; below = path: list path options; };
+  # `accepts` lists the kinds of values. Unlike the description, the list only grows when the type becomes wider.
+  plain = description: { inherit description; accepts = [ description ]; below = _: [ ]; };
+  wrapper = words: step: inner: {
+    description = "${words} ${inner.description}";
+    accepts = map (kind: "${words} ${kind}") inner.accepts;
+    below = path: inner.below (path ++ step);
+  };
+  union = a: b: wrapper "${a.description} or" [ ] b // { accepts = a.accepts ++ b.accepts; };
+  integer = description: plain description // { accepts = [ "integer" ]; };
+  withOptions = description: options: { inherit description; accepts = [ "submodule" ]; below = path: list path options; };
 
   lib = rec {
     mkOption = option: option // { isOption = true; };
@@ -26,16 +33,16 @@ let
       raw = "anything";
       str = "string";
     } // {
-      attrTag = tags: withOptions (concatStringsSep " or " (attrNames tags)) tags;
+      attrTag = tags: withOptions (concatStringsSep " or " (attrNames tags)) (mapAttrs (_: tag: tag // { isTag = true; }) tags);
       attrsOf = wrapper "attribute set of" [ "<name>" ];
-      either = a: b: wrapper "${a.description} or" [ ] b;
-      enum = values: plain (concatStringsSep " or " (map show values));
-      ints.between = least: most: plain "integer from ${toString least} to ${toString most}";
-      ints.positive = plain "positive integer";
-      ints.u32 = plain "unsigned integer";
+      either = union;
+      enum = values: plain (concatStringsSep " or " (map show values)) // { accepts = map show values; };
+      ints.between = least: most: integer "integer from ${toString least} to ${toString most}";
+      ints.positive = integer "positive integer";
+      ints.u32 = integer "unsigned integer";
       lazyAttrsOf = types.attrsOf;
       listOf = wrapper "list of" [ "*" ];
-      nullOr = wrapper "null or" [ ];
+      nullOr = union (plain "null");
       strMatching = _: types.str;
       submodule = module: withOptions "submodule" module.options;
     };
@@ -49,6 +56,8 @@ let
   describe = path: option: {
     name = concatStringsSep "." path;
     type = option.type.description;
+    inherit (option.type) accepts;
+    isRequired = !(option ? default || option ? isTag);
     description = option.description or "";
     default = if option ? default then show (option.defaultText or option.default) else "";
     example = if option ? example then show option.example else "";

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -21,11 +20,8 @@ const root = "../../.."
 
 func TestReferenceIsCurrent(t *testing.T) {
 	testtier.SkipIfQuick(t, "Nix, and downloads it")
-	const nixUnavailable = 3
 	want, err := generate(root)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == nixUnavailable {
-		t.Skip(err)
-	}
+	skipWithoutNix(t, err)
 	if err != nil {
 		t.Fatal(err)
 	}

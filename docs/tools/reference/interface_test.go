@@ -97,6 +97,11 @@ func TestStoreInterface(t *testing.T) {
 	if *storeInterface == "" {
 		t.Skip("scripts/store-release runs this test")
 	}
+	t.Cleanup(func() {
+		if t.Skipped() {
+			t.Error("the interface can't be stored without the kind that was skipped")
+		}
+	})
 
 	var text strings.Builder
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {

@@ -23,6 +23,10 @@ var (
 	ErrFailed        = errors.New("restic has failed") // any other cause
 )
 
+// errShortRead is a read that has ended early. restic has the same message for a download that was cut and for a
+// truncated file, so a Client replaces this cause: see explainShortRead.
+var errShortRead = errors.New("a read has ended early")
+
 var advice = map[error]string{
 	ErrNotInstalled:  "install it on each server, for example with 'apt install restic openssh-client'",
 	ErrNoRepository:  "check the target; a directory must be mounted on the server",
@@ -69,6 +73,8 @@ func Damagedf(format string, args ...any) error {
 const (
 	refused = `(denied|forbidden|unauthorized|not permitted|read-only file system|\(40[13]\))`
 	absent  = `(does not exist|no such file|not found)`
+	// wrongSize is how 'restic check' reports a truncated pack. It compares the index with the target's listing.
+	wrongSize = "unexpected file size"
 )
 
 // symptoms maps the messages of restic and ssh to causes. One failure often prints several messages, and then the
@@ -80,6 +86,7 @@ var symptoms = []struct {
 	{ErrNotInstalled, `executable file not found`},
 	// A restore has refused a link or a device, which no backup of Blixard has.
 	{ErrDamaged, `(symlink|mknod|mkfifo).*not permitted`},
+	{ErrDamaged, wrongSize},
 	{ErrWrongPassword, `wrong password`},
 	{ErrLocked, `already locked`},
 	// OpenSSH's server has no code for a full disk.
@@ -88,12 +95,14 @@ var symptoms = []struct {
 	{ErrUntrusted, `host key verification failed|x509: `},
 	{ErrDenied, refused + `|access key id|signature.* does not match`},
 	{ErrUnreachable, `connection (refused|reset|closed|lost)|no route to host|is unreachable|no such host|could not resolve|dial tcp|` +
-		`timed out|timeout|broken pipe|service unavailable|bad gateway|unable to start the sftp session|ssh command exited`},
+		`timed out|timeout|broken pipe|service unavailable|bad gateway|unable to start the sftp session|ssh command exited|` +
+		`stream error|GOAWAY|internal server error|too many requests|HTTP response \((5\d\d|429)\)`},
 	{ErrNoRepository, `(unable to open config file|<config/).*` + absent},
-	{ErrDamaged, `Load\(<(data|index)/.*(` + absent + `|EOF|too short)|ciphertext verification failed|invalid data returned|` +
+	{errShortRead, `\bEOF\b|range (is )?not satisfiable`},
+	{ErrDamaged, `Load\(<(data|index)/.*(` + absent + `|too short)|ciphertext verification failed|invalid data returned|` +
 		`not found in (the )?(repository|index|snapshot)|no matching ID found|failed to (find|load) snapshot|could not load snapshot |` +
 		`repository contains errors|hash does not match|is damaged|unknown blob|wrong data returned|` +
-		`(load.?<snapshot/|StreamPack|creating restorer failed).*(` + absent + `|EOF|too short)`},
+		`(load.?<snapshot/|StreamPack|creating restorer failed).*(` + absent + `|too short)`},
 }
 
 // diagnose returns the cause of a failure, with the last message that shows it, or nil if no message is known.

@@ -14,20 +14,26 @@ const (
 	maxMessages     = 50
 	maxMessageBytes = 500
 	maxLineBytes    = 64 << 10
-	// maxHopelessRetries ends a command early, because restic repeats each request for up to 15 minutes.
+	// maxHopelessRetries of one request end a command early, because restic repeats each request for up to 15 minutes.
 	maxHopelessRetries = 3
 )
 
 // messages collects the last lines of restic's standard error. They may quote the target, which is not trusted.
+//
+// The announcement of a retry is only a warning, and restic 0.14 prints nothing when the retry succeeds. So these
+// lines are kept apart from those in which restic gives up.
 type messages struct {
 	// redact removes the credentials.
 	redact *strings.Replacer
 	// stop ends the command.
 	stop func(cause error)
+	// isLocal means that the repository is a directory, so that no download can be cut.
+	isLocal bool
 
-	lines           []string
-	partial         []byte
-	hopelessRetries int
+	lines, retries []string
+	partial        []byte
+	// hopelessRetries has a count for each request.
+	hopelessRetries map[string]int
 }
 
 func (m *messages) Write(data []byte) (int, error) {
@@ -80,20 +86,25 @@ func (m *messages) add(line string) {
 	line = strings.TrimPrefix(line, "Fatal: ")
 
 	request, retry, isRetry := strings.Cut(line, " returned error, retrying after ")
-	if isRetry {
+	switch {
+	case isRetry:
 		_, reason, _ := strings.Cut(retry, ": ")
 		line = request + ": " + reason
-		m.countRetry(line)
-	}
-
-	m.lines = append(m.lines, line)
-	if len(m.lines) > maxMessages {
-		m.lines = m.lines[1:]
+		m.retries = appendMessage(m.retries, line)
+		m.countRetry(request, line)
+	case strings.Contains(line, wrongSize): // the errors of all files in the pack would displace this line
+		m.stop(Damagedf("%s", line))
+	case !strings.Contains(line, " operation successful after "):
+		m.lines = appendMessage(m.lines, line)
 	}
 }
 
-// countRetry stops the command when its retries can't succeed.
-func (m *messages) countRetry(line string) {
+func appendMessage(lines []string, line string) []string {
+	return append(lines[max(0, len(lines)+1-maxMessages):], line)
+}
+
+// countRetry stops the command when the retries of a request can't succeed.
+func (m *messages) countRetry(request, line string) {
 	failure := diagnose(line)
 	if failure == nil {
 		return
@@ -106,12 +117,13 @@ func (m *messages) countRetry(line string) {
 	}
 
 	// Work that has begun may outlast an outage. The file config is the first that restic reads.
-	if failure.Cause == ErrUnreachable && !strings.Contains(line, "(<config/") {
+	mayBeOutage := failure.Cause == ErrUnreachable || (failure.Cause == errShortRead && !m.isLocal)
+	if mayBeOutage && !strings.Contains(line, "(<config/") {
 		return
 	}
 
-	m.hopelessRetries++
-	if m.hopelessRetries == maxHopelessRetries {
+	m.hopelessRetries[request]++
+	if m.hopelessRetries[request] == maxHopelessRetries {
 		m.stop(failure)
 	}
 }
@@ -121,6 +133,12 @@ func (m *messages) failure(exit error) *Error {
 	if failure := diagnose(m.lines...); failure != nil {
 		return failure
 	}
+
+	// Some commands give up without a reason. The retries may have it, but they may also have succeeded.
+	if failure := diagnose(m.retries...); failure != nil && failure.Cause != ErrDamaged && failure.Cause != errShortRead {
+		return failure
+	}
+
 	if len(m.lines) == 0 {
 		return &Error{Cause: ErrFailed, Detail: exit.Error()}
 	}

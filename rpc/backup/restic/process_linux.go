@@ -1,6 +1,7 @@
 package restic
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -47,12 +49,39 @@ func (c *Client) newProcess(ctx context.Context, sshLog string, args []string) *
 
 // run runs a command to its end.
 func (c *Client) run(ctx context.Context, cmd command) error {
+	err := c.runProcess(ctx, cmd)
+	if failure, ok := errors.AsType[*Error](err); ok && failure.Cause == errShortRead {
+		return c.explainShortRead(ctx, cmd, failure.Detail)
+	}
+	return err
+}
+
+// explainShortRead returns the error of a command that has given up after reads that ended early. Behind a network,
+// only a pack with a wrong size proves damage. A truncated file of another kind fails its hash instead.
+func (c *Client) explainShortRead(ctx context.Context, cmd command, detail string) error {
+	if c.target.Kind == Directory {
+		return Damagedf("%s", detail)
+	}
+
+	hasComparedSizes := cmd.args[0] == "check"
+	if !hasComparedSizes {
+		// A backup that runs meanwhile can cause the other findings of a check.
+		err := c.runProcess(ctx, command{args: []string{"check", "--no-lock"}})
+		if failure, ok := errors.AsType[*Error](err); ok && strings.Contains(failure.Detail, wrongSize) {
+			return failure
+		}
+	}
+	return cmp.Or[error](context.Cause(ctx), &Error{Cause: ErrUnreachable, Detail: "a transfer was cut at each attempt: " + detail})
+}
+
+// runProcess is run, but its error may have the cause errShortRead.
+func (c *Client) runProcess(ctx context.Context, cmd command) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
 	// restic often exits before it has passed on the reason of ssh, so ssh writes to a file.
 	sshLog := filepath.Join(c.privateDir, "ssh-"+rand.Text())
-	stderr := &messages{redact: c.redact, stop: stop}
+	stderr := &messages{redact: c.redact, stop: stop, isLocal: c.target.Kind == Directory, hopelessRetries: map[string]int{}}
 	process := c.newProcess(ctx, sshLog, cmd.args)
 	process.Dir = cmd.dir
 	process.Stdout = cmd.stdout

@@ -23,6 +23,9 @@ func newTestClient(t *testing.T, location string) *Client {
 		t.Fatal(err)
 	}
 	credentials := &logv1.RepositoryCredentials{Password: "hunter1", RestUser: "me", RestPassword: "hunter2/@"}
+	if target.Kind != REST {
+		credentials = &logv1.RepositoryCredentials{Password: credentials.Password}
+	}
 	client, err := NewClient(target, credentials, t.TempDir(), t.TempDir())
 	if err != nil {
 		t.Fatal(err)

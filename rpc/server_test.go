@@ -282,6 +282,42 @@ func TestClientOfUnixSocket(t *testing.T) {
 	}
 }
 
+func TestRefusedProcessLearnsTheReason(t *testing.T) {
+	certificate := rpctest.NewAuthority(t).NodeCert("n1")
+	n := &rpctest.Node{}
+	rpctest.StartCluster(t, func(string) *mtls.TLS { return certificate }, n)
+	const reason = "the process belongs to a VM"
+	refuse := func(socket.Peer) error { return errorString(reason) }
+	l, err := socket.Listen(socket.Config{Dir: t.TempDir(), Refuse: refuse, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go n.Server.Serve(l)
+	c := client.Dial([]string{client.UnixScheme + l.Addr().String()}, nil)
+	t.Cleanup(c.Close)
+
+	for name, call := range map[string]func(context.Context) error{
+		"a read": func(ctx context.Context) error {
+			_, err := c.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{})
+			return err
+		},
+		"a change": func(ctx context.Context) error {
+			_, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()})
+			return err
+		},
+		"a stream": func(ctx context.Context) error {
+			return c.FollowResources(ctx, &blixardv1.WatchRequest{}, func(*blixardv1.WatchResponse) error { return errorString("served") })
+		},
+	} {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		err := call(ctx)
+		if connect.CodeOf(err) != connect.CodePermissionDenied || !strings.Contains(err.Error(), reason) || ctx.Err() != nil {
+			t.Errorf("%s returns %v, and its context %v", name, err, ctx.Err())
+		}
+		cancel()
+	}
+}
+
 type errorString string
 
 func (e errorString) Error() string { return string(e) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/subtle"
 	"crypto/x509"
+	"errors"
 	"net"
 	"net/http"
 	"os"
@@ -59,12 +60,19 @@ type callerKey struct{}
 // long as the whole access check.
 type lastTokenKey struct{}
 
+// refusalKey is the context key of the error for each request on a connection that the Unix socket has refused.
+type refusalKey struct{}
+
 // hashedToken is a token as a caller has sent it, with its hash.
 type hashedToken struct{ bearer, hash string }
 
 // ConnContext is the ConnContext of the node's http.Server. For a connection at the Unix socket, it stores the
 // process at the other end as the caller.
 func ConnContext(ctx context.Context, conn net.Conn) context.Context {
+	if refused, ok := conn.(*socket.RefusedConn); ok {
+		return context.WithValue(ctx, refusalKey{}, explainRefusal(refused.Reason))
+	}
+
 	local, ok := conn.(*socket.Conn)
 	if !ok {
 		return context.WithValue(ctx, lastTokenKey{}, new(atomic.Pointer[hashedToken]))
@@ -77,6 +85,14 @@ func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 		Peer:       local.Peer,
 		Owner:      uid == 0 || int(uid) == os.Geteuid(),
 	})
+}
+
+func explainRefusal(reason error) error {
+	advice := "use a token from 'blixard token create', and the node's TCP port"
+	if errors.Is(reason, socket.ErrOtherPIDNamespace) {
+		advice = "run the client in the PID namespace of the node, or " + advice
+	}
+	return apierr.PermissionDenied("the node's socket refuses this client: "+reason.Error(), advice)
 }
 
 // isLocalUser reports whether the caller is at the Unix socket with a user id, which is decimal.

@@ -67,6 +67,12 @@ func (g *Gate) Wrap(next http.Handler) http.Handler {
 			panic(http.ErrAbortHandler)
 		}
 
+		if refusal, isRefused := r.Context().Value(refusalKey{}).(error); isRefused {
+			w.Header().Set("Connection", "close")
+			g.Reject(w, r, refusal)
+			return
+		}
+
 		path := r.URL.Path
 		if isOpenPath(path) {
 			next.ServeHTTP(w, r)

@@ -9,6 +9,7 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -37,7 +38,7 @@ type Config struct {
 	Log    *slog.Logger
 }
 
-// Listener accepts the connections of processes that were not refused. They are of type *Conn.
+// Listener accepts connections of type *Conn, and of type *RefusedConn from the processes that may not use the API.
 type Listener struct {
 	*net.UnixListener
 	cfg  Config
@@ -50,6 +51,16 @@ type Conn struct {
 	*net.UnixConn
 	Peer Peer
 }
+
+// RefusedConn is the connection of a process that may only read why it is refused. A client would take a connection
+// that is just closed for a restart of the daemon, and retry until its timeout.
+type RefusedConn struct {
+	net.Conn
+	Reason error
+}
+
+// refusedConnTime is how long a refused process can occupy a connection.
+const refusedConnTime = 5 * time.Second
 
 // Listen opens the socket, and replaces that of a killed daemon. The error wraps ErrInUse if another daemon runs.
 func Listen(cfg Config) (*Listener, error) {
@@ -180,21 +191,20 @@ func makeSearchable(dir string) error {
 	return os.Chmod(dir, info.Mode().Perm()|unix.S_IXGRP|unix.S_IXOTH)
 }
 
-// Accept returns the next connection of a process that may connect. The others are closed.
+// Accept returns the next connection.
 func (l *Listener) Accept() (net.Conn, error) {
-	for {
-		conn, err := l.AcceptUnix()
-		if err != nil {
-			return nil, err
-		}
-
-		peer, err := l.checkPeer(conn)
-		if err == nil {
-			return &Conn{UnixConn: conn, Peer: peer}, nil
-		}
-		l.cfg.Log.Warn("a process was refused on the Unix socket", "pid", peer.PID, "uid", peer.UID, "error", err)
-		_ = conn.Close()
+	conn, err := l.AcceptUnix()
+	if err != nil {
+		return nil, err
 	}
+
+	peer, err := l.checkPeer(conn)
+	if err != nil {
+		l.cfg.Log.Warn("a process was refused on the Unix socket", "pid", peer.PID, "uid", peer.UID, "error", err)
+		time.AfterFunc(refusedConnTime, func() { _ = conn.Close() }) // an HTTP server would replace a deadline
+		return &RefusedConn{Conn: conn, Reason: err}, nil
+	}
+	return &Conn{UnixConn: conn, Peer: peer}, nil
 }
 
 // Addr returns the address of the socket.

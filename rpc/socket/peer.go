@@ -10,6 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// ErrOtherPIDNamespace is the reason for refusing a process that the daemon can't see, as when the daemon runs in a container.
+var ErrOtherPIDNamespace = errors.New("the process is in another PID namespace, so the node can't check that it is not part of a VM")
+
 // Peer is the process at the other end of a connection, as it was when it connected.
 type Peer struct {
 	PID      int
@@ -83,7 +86,7 @@ func (l *Listener) checkPeer(c *net.UnixConn) (Peer, error) {
 	}
 
 	if peer.PID <= 0 {
-		return peer, errors.New("the process is in another PID namespace, so it can't be checked")
+		return peer, ErrOtherPIDNamespace
 	}
 	if err := l.cfg.Refuse(peer); err != nil {
 		return peer, err

@@ -30,7 +30,12 @@ func serveGreeting(l net.Listener) {
 		if err != nil {
 			return
 		}
-		io.WriteString(c, "hello\n")
+		switch c := c.(type) {
+		case *Conn:
+			io.WriteString(c, "hello\n")
+		case *RefusedConn:
+			io.WriteString(c, c.Reason.Error())
+		}
 		c.Close()
 	}
 }
@@ -52,7 +57,7 @@ func TestRefusedProcessIsNotServed(t *testing.T) {
 	l := mustListen(t, Config{Dir: t.TempDir(), Refuse: func(p Peer) error { asked = p; return refuse }})
 	path := l.Addr().String()
 	go serveGreeting(l)
-	if line := readGreeting(t, path); line != "" {
+	if line := readGreeting(t, path); line != "not this one" {
 		t.Errorf("a refused process read %q", line)
 	}
 	if asked.PID != os.Getpid() || asked.UID != uint32(os.Getuid()) {

@@ -34,6 +34,9 @@ func TestVMCannotUseSocket(t *testing.T) {
 		if strings.Contains(out, "ended with 0") || strings.Contains(out, "Running") {
 			t.Errorf("a VM controls the cluster:\n%s", out)
 		}
+		if !strings.Contains(out, "the process belongs to a VM") || !strings.Contains(out, "ended with 8") {
+			t.Errorf("the client does not report the refusal:\n%s", out)
+		}
 		return nil
 	})
 	if log := c.Node(1).LogTail(10_000); !strings.Contains(log, "the process belongs to a VM") {

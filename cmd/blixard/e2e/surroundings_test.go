@@ -15,6 +15,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -108,7 +109,7 @@ func checkCopyKeepsMetadata(c *Cluster) {
 	dir := filepath.Join(c.t.TempDir(), "copy")
 	c.Must("exec", "box", "sh", "-c", "truncate -s 8M /seed/sparse; mknod /seed/null c 1 3")
 	r := c.Run("cp", "-a", "box:/seed", dir)
-	if r.code != 0 || !strings.Contains(r.err, `the device "seed/null" was not`) || !strings.Contains(r.err, `"security.capability" of "seed/a" was not`) {
+	if r.code != failure.ExitPartial || !strings.Contains(r.err, `the device "seed/null" was not`) || !strings.Contains(r.err, `"security.capability" of "seed/a" was not`) {
 		c.t.Errorf("cp from the VM: %v", r)
 	}
 	if st := orPanic(os.Stat(dir + "/sparse")).Sys().(*syscall.Stat_t); st.Blocks > 8 || fileExists(dir+"/null") {

@@ -53,6 +53,26 @@ func TestVolumeImportAndExport(t *testing.T) {
 	c.expectOutput(`^$`, "vm", "list", "-o", "name")
 }
 
+func TestTransferThatLeavesSomethingOutIsPartial(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	guestFiles(t)
+	c := upForImages(t, 1)
+	dir := t.TempDir()
+	var files bytes.Buffer
+	archive := tar.NewWriter(&files)
+	textACL := map[string]string{"SCHILY.acl.access": "user::rw-,user:ann:r--,mask::r--"}
+	orPanic(0, archive.WriteHeader(&tar.Header{Name: "program", Mode: 0o4755, PAXRecords: textACL}))
+	orPanic(0, archive.Close())
+	putFile(t, dir+"/in.tar", files.String())
+
+	c.Fails(failure.ExitPartial, []string{"the ACL of"}, "volume", "import", "data", dir+"/in.tar", "--size", "64MiB")
+	c.Fails(failure.ExitPartial, []string{"the set-ID bit of"}, "volume", "export", "data", dir+"/out")
+	if !fileExists(dir + "/out/program") {
+		t.Error("the import or the export has not kept the file")
+	}
+}
+
 // interruptImport sends a signal to an import whose guest is receiving a file, and waits until its VM is gone.
 func (c *Cluster) interruptImport(volume string, signal os.Signal) {
 	cmd := c.Command(c.t.Context(), "volume", "import", volume, "-", "--replace")

@@ -44,8 +44,7 @@ func (relay Relay) Copy(w io.Writer, r io.Reader) error {
 			return err
 		}
 
-		const gnuVolumeLabel = 'V'
-		if header.Typeflag == tar.TypeXGlobalHeader || header.Typeflag == gnuVolumeLabel {
+		if describesArchive(header) {
 			continue
 		}
 		if err := names.rewrite(header); err != nil {

@@ -30,7 +30,7 @@ type Options struct {
 	Privileged bool
 	// UpdateDirectories also gives existing directories the owners, modes, times and attributes of their entries.
 	UpdateDirectories bool
-	// LeftOut, if set, is called for each device, set-ID bit of a file, or attribute that is not copied.
+	// LeftOut, if set, is called for each device, set-ID bit of a file, attribute, or entry of an unknown type that is not copied.
 	LeftOut func(what, name string)
 }
 
@@ -232,6 +232,9 @@ func (u *unpacker) writeEntry(root *os.Root, name string, header *tar.Header) er
 	temp := filepath.Join(filepath.Dir(name), ".blixard-"+rand.Text())
 	err := u.createFile(root, temp, header)
 	if errors.Is(err, errUnknownType) {
+		if !describesArchive(header) {
+			u.leaveOut("the entry", header)
+		}
 		return nil
 	}
 	if errors.Is(err, errNoSpecialFiles) {
@@ -247,6 +250,12 @@ func (u *unpacker) writeEntry(root *os.Root, name string, header *tar.Header) er
 		return fmt.Errorf("write %.200q: %w", name, err)
 	}
 	return nil
+}
+
+// describesArchive reports whether an entry is a label or a comment of the whole archive, and not a file.
+func describesArchive(header *tar.Header) bool {
+	const gnuVolumeLabel = 'V'
+	return header.Typeflag == tar.TypeXGlobalHeader || header.Typeflag == gnuVolumeLabel
 }
 
 // createFile creates an entry other than a directory. A part of it may exist after an error.

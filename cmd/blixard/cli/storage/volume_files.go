@@ -44,14 +44,17 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *cm
 		return err
 	}
 
+	omissions := cli.NewOmissions()
+	copyFiles := func() error { return transfer.Import(cli, c.Name, from, c.Replace, omissions) }
+
 	old, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		err = c.importNew(cli, from)
+		err = c.importNew(cli, from, copyFiles)
 	case err == nil && c.Project != "" && c.Project != old.Project:
 		err = failure.Usagef("the volume %s exists, and is not in the project %s: leave out --project, or use another name", c.Name, c.Project)
 	case err == nil:
-		err = c.importExisting(cli, from, old)
+		err = c.importExisting(cli, old, copyFiles)
 	}
 	if err != nil {
 		return err
@@ -61,7 +64,10 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *cm
 	if err != nil {
 		return err
 	}
-	return cli.Print(volume, volumeTable(nil, volume))
+	if err := cli.Print(volume, volumeTable(nil, volume)); err != nil {
+		return err
+	}
+	return omissions.Err("to keep ACLs, import a directory, or an archive that has extended attributes, with --replace")
 }
 
 // recordImport stores the time of the import on the volume, except on one that a user has created, which no project may adopt.
@@ -89,7 +95,7 @@ func checkTransferFlags(flags *cmdclient.Flags) error {
 	return nil
 }
 
-func (c *volumeImportCmd) importNew(cli *cmdclient.Client, from *transfer.Source) error {
+func (c *volumeImportCmd) importNew(cli *cmdclient.Client, from *transfer.Source, copyFiles func() error) error {
 	size, err := c.chooseSize(cli, from)
 	if err != nil {
 		return err
@@ -107,7 +113,7 @@ func (c *volumeImportCmd) importNew(cli *cmdclient.Client, from *transfer.Source
 		Spec:        &blixardv1.VolumeSpec{SizeBytes: size},
 		Annotations: map[string]string{rollout.ImportAnnotation: rollout.ImportUnfinished},
 	}
-	return vm.WithNewVolume(cli, request, func() error { return transfer.Import(cli, c.Name, from, c.Replace) })
+	return vm.WithNewVolume(cli, request, copyFiles)
 }
 
 func (c *volumeImportCmd) chooseSize(cli *cmdclient.Client, from *transfer.Source) (uint64, error) {
@@ -143,7 +149,7 @@ func (c *volumeImportCmd) chooseHost(cli *cmdclient.Client) (string, error) {
 	return newest.GetStatus().GetNode(), nil
 }
 
-func (c *volumeImportCmd) importExisting(cli *cmdclient.Client, from *transfer.Source, old *blixardv1.Volume) error {
+func (c *volumeImportCmd) importExisting(cli *cmdclient.Client, old *blixardv1.Volume, copyFiles func() error) error {
 	if c.Node != "" && c.Node != old.Status.GetNode() {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
@@ -164,7 +170,7 @@ func (c *volumeImportCmd) importExisting(cli *cmdclient.Client, from *transfer.S
 			return err
 		}
 	}
-	return transfer.Import(cli, c.Name, from, c.Replace)
+	return copyFiles()
 }
 
 type volumeExportCmd struct {
@@ -176,7 +182,8 @@ func (c *volumeExportCmd) Run(cli *cmdclient.Client) error {
 	if err := checkTransferFlags(cli.Flags); err != nil {
 		return err
 	}
-	to, err := transfer.OpenTarget(cli.Context(), cli.Terminal, c.To)
+	omissions := cli.NewOmissions()
+	to, err := transfer.OpenTarget(cli.Context(), cli.Terminal, c.To, omissions)
 	if err != nil {
 		return err
 	}
@@ -191,5 +198,8 @@ func (c *volumeExportCmd) Run(cli *cmdclient.Client) error {
 	if c.To == "-" {
 		return nil
 	}
-	return cli.PrintText(volume, c.Name, "Exported the volume "+c.Name+" to "+c.To+"\n")
+	if err := cli.PrintText(volume, c.Name, "Exported the volume "+c.Name+" to "+c.To+"\n"); err != nil {
+		return err
+	}
+	return omissions.Err("to keep all of it, export to a tar archive, such as " + c.Name + ".tar.zst")
 }

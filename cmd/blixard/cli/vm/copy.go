@@ -3,7 +3,6 @@ package vm
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -96,17 +95,18 @@ func (c *CopyCmd) copyFromVM(ctx context.Context, cli *cmdclient.Client, vm, fro
 	in := &guestArchive{stream: stream, progress: cli.NewProgress()}
 	defer in.progress.Clear()
 
+	omissions := cli.NewOmissions()
 	if to == "-" {
 		_, err = io.Copy(output.FilterEscapes(cli.Out, output.ColorEscapes), in)
 	} else {
 		warn := func(what, name string) {
 			in.progress.Clear()
-			fmt.Fprintf(cli.Err, "Warning: %s %.200q was not copied.\n", what, name)
+			omissions.Add(what, name)
 		}
 		err = archive.Unpack(in, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive, LeftOut: warn})
 	}
 	if err == nil {
-		return nil
+		return omissions.Err("to keep all of it, write a tar archive: use - as the destination")
 	}
 
 	if streamErr := stream.Err(); streamErr != nil {

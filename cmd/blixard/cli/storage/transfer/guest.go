@@ -35,14 +35,15 @@ import (
 )
 
 // Import gives a volume the files of a source. The volume must be empty, unless replace is set. After an error, it has
-// its old files, or all new ones if only the confirmation was lost.
-func Import(cli *cmdclient.Client, volume string, from *Source, replace bool) error {
+// its old files, or all new ones if only the confirmation was lost. What the volume can't store is added to omissions.
+func Import(cli *cmdclient.Client, volume string, from *Source, replace bool, omissions *output.Omissions) error {
 	action := abi.FillVolume
 	if replace {
 		action = abi.ReplaceVolume
 	}
 
 	return withAgent(cli, volume, action, func(ctx context.Context, a *agent) error {
+		a.warnings = omissions
 		meter := &meter{progress: cli.NewProgress()}
 		defer meter.clear()
 

@@ -27,10 +27,10 @@ import (
 type Target func(ctx context.Context, files io.Reader) error
 
 // OpenTarget returns the target for an argument: a directory, a file with the extension of a tar archive,
-// docker:VOLUME, or - for standard output. An existing target is an error.
-func OpenTarget(ctx context.Context, t *output.Terminal, argument string) (Target, error) {
+// docker:VOLUME, or - for standard output. An existing target is an error. What the target can't store is added to omissions.
+func OpenTarget(ctx context.Context, t *output.Terminal, argument string, omissions *output.Omissions) (Target, error) {
 	if name, ok := strings.CutPrefix(argument, engine.Prefix); ok {
-		return dockerTarget(ctx, t, engine.Volume(name))
+		return dockerTarget(ctx, engine.Volume(name), omissions)
 	}
 	if argument == "-" {
 		if output.IsTerminal(t.Out) {
@@ -53,7 +53,7 @@ func OpenTarget(ctx context.Context, t *output.Terminal, argument string) (Targe
 	case ".xz", ".bz2", ".zip":
 		return nil, failure.Usagef("cannot write the format of %s: use .tar, .tar.gz or .tar.zst", argument)
 	}
-	return func(_ context.Context, files io.Reader) error { return createDirectory(t, path, files) }, nil
+	return func(_ context.Context, files io.Reader) error { return createDirectory(t, path, files, omissions) }, nil
 }
 
 func existingTarget(name string) error {
@@ -101,12 +101,8 @@ func createArchive(path string, files io.Reader) error {
 	return f.Commit()
 }
 
-func warnOfOmission(t *output.Terminal, what, name string) {
-	fmt.Fprintf(t.Err, "Warning: %s %.200q was not copied. An export to a tar archive keeps it.\n", what, name)
-}
-
 // createDirectory unpacks an archive in a private directory, so that no other user can interfere, and then moves it to path.
-func createDirectory(t *output.Terminal, path string, files io.Reader) error {
+func createDirectory(t *output.Terminal, path string, files io.Reader, omissions *output.Omissions) error {
 	private, err := os.MkdirTemp(filepath.Dir(path), ".blixard-export-")
 	if err != nil {
 		return err
@@ -116,7 +112,7 @@ func createDirectory(t *output.Terminal, path string, files io.Reader) error {
 	options := archive.Options{
 		Top:        filepath.Base(path),
 		KeepOwners: os.Geteuid() == 0,
-		LeftOut:    func(what, name string) { warnOfOmission(t, what, name) },
+		LeftOut:    omissions.Add,
 	}
 	checked := archive.Pipe(func(w io.Writer) error { return archive.Relay{To: options.Top}.Copy(w, files) })
 	defer checked.Close()
@@ -137,7 +133,7 @@ func createDirectory(t *output.Terminal, path string, files io.Reader) error {
 	return durable.Rename(complete, path)
 }
 
-func dockerTarget(ctx context.Context, t *output.Terminal, volume engine.Volume) (Target, error) {
+func dockerTarget(ctx context.Context, volume engine.Volume, omissions *output.Omissions) (Target, error) {
 	if volume == "" {
 		return nil, failure.Usagef("%s lacks the name of a volume", engine.Prefix)
 	}
@@ -149,7 +145,7 @@ func dockerTarget(ctx context.Context, t *output.Terminal, volume engine.Volume)
 	relay := archive.Relay{To: engine.Top, Keep: func(header *tar.Header) bool {
 		isDevice := header.Typeflag == tar.TypeChar || header.Typeflag == tar.TypeBlock
 		if isDevice {
-			warnOfOmission(t, "the device", header.Name)
+			omissions.Add("the device", header.Name)
 		}
 		return !isDevice
 	}}

@@ -11,6 +11,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 )
 
+var terminal = &output.Terminal{Err: io.Discard}
+
 func TestHostileArchiveLeavesNothing(t *testing.T) {
 	link := tar.Header{Name: "link", Typeflag: tar.TypeSymlink, Linkname: "../.."}
 	for name, c := range map[string]struct {
@@ -39,7 +41,7 @@ func TestHostileArchiveLeavesNothing(t *testing.T) {
 
 		for _, file := range []string{"directory", "archive.tar.gz"} {
 			dir := t.TempDir()
-			target, err := OpenTarget(t.Context(), &output.Terminal{Err: io.Discard}, dir+"/"+file)
+			target, err := OpenTarget(t.Context(), terminal, dir+"/"+file, terminal.NewOmissions())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -62,7 +64,7 @@ func TestExportKeepsATargetThatHasAppearedMeanwhile(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		target, err := OpenTarget(t.Context(), &output.Terminal{Err: io.Discard}, argument)
+		target, err := OpenTarget(t.Context(), terminal, argument, terminal.NewOmissions())
 		if err != nil {
 			t.Fatal(err)
 		}

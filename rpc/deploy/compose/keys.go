@@ -166,15 +166,15 @@ func (r *reader) checkKeys(value any, pattern string, path []string) {
 		case !known && isForeignExtension:
 		// The extensions of other tools are ignored.
 		case !known:
-			r.refuse(r.locate(childPath...), "unknown key", "docs/reference/compose.md lists the supported keys")
+			r.refuse(r.locateKey(childPath...), "unknown key", "docs/reference/compose.md lists the supported keys")
 		case group == nil:
 			r.checkKeys(children[key], childPattern, childPath)
 		case group.Support == NoEffect:
-			r.noteNoEffect(r.locate(childPath...), group.Why)
+			r.noteNoEffect(r.locateKey(childPath...), group.Why)
 		case key == "driver_opts" && hasOnlyEmptyValues(children[key]):
 		// Files have such options for variables that are usually not set, and Docker ignores them.
 		case group.Support == Refused:
-			r.refuse(r.locate(childPath...), group.Why, group.Alternative)
+			r.refuse(r.locateKey(childPath...), group.Why, group.Alternative)
 		}
 	}
 }

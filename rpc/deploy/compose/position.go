@@ -49,6 +49,14 @@ func (r *reader) locate(path ...string) specfile.Position {
 	return at
 }
 
+// locateKey is locate for a path of keys. The position names the whole path, also for a key in the items of a list,
+// so that a statement about ports.name is not one about ports.
+func (r *reader) locateKey(path ...string) specfile.Position {
+	at := r.locate(path...)
+	at.Field = strings.Join(path, ".")
+	return at
+}
+
 // search is locate, and also reports whether a file has the whole path.
 func (r *reader) search(path []string) (at specfile.Position, isComplete bool) {
 	if len(r.documents) > 0 {
@@ -116,11 +124,19 @@ func descend(node *yaml.Node, path []string) (depth, line int, last *yaml.Node) 
 	return depth, line, node
 }
 
-// findChild returns the entry of a mapping with a name, or the first item of a list that contains the name. seen ends
-// cycles of merge keys.
+// findChild returns the entry of a mapping with a name. In a list, it returns the first such entry of an item, or else
+// the first item that contains the name. seen ends cycles of merge keys.
 func findChild(node *yaml.Node, name string, seen map[*yaml.Node]bool) (key, value *yaml.Node) {
 	seen[node] = true
 	if node.Kind == yaml.SequenceNode {
+		for _, item := range node.Content {
+			if item.Kind != yaml.MappingNode {
+				continue
+			}
+			if key, value := findChild(item, name, seen); key != nil {
+				return key, value
+			}
+		}
 		for _, item := range node.Content {
 			if found := findText(item, name); found != nil {
 				return found, item

@@ -3,7 +3,6 @@ package project
 import (
 	"archive/tar"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,7 +10,6 @@ import (
 	"maps"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -19,40 +17,66 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// hashedBytes is how much of a file's content counts, beside its size. Each deploy reads that, also of an old database.
-const hashedBytes = 8 << 20
+// A fingerprint identifies a regular file, a symbolic link, or all of them in a directory. Owners, times and all bits of
+// the mode except the owner's x are left out, because they differ between checkouts. The zero value stands for no file.
+//
+// It has two parts, because release 0.1.0 stores and compares only the first.
+type fingerprint struct {
+	// head covers the size and the first headBytes.
+	head string
+	// rest covers the other bytes and the executable bit. It is empty if there is neither, and may be unknownRest.
+	rest string
+}
 
-// contents has a hash for each regular file and symbolic link, by its path in a volume. Owners, modes and times are
-// left out, because they differ between checkouts.
-type contents map[string]string
+const (
+	headBytes = 8 << 20
+	// unknownRest is the rest of an entry that only 0.1.0 has recorded.
+	unknownRest = "?"
+)
 
-func hashContent(content io.Reader, size int64) (string, error) {
+// contents has a fingerprint for each regular file and symbolic link, by its path in a volume.
+type contents map[string]fingerprint
+
+func (c contents) has(name string) bool { return c[name] != fingerprint{} }
+
+func shortHash(text string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(text))) }
+
+func hashContent(content io.Reader, info fs.FileInfo) (fingerprint, error) {
 	hash := sha256.New()
-	fmt.Fprintln(hash, "file", size)
-	_, err := io.Copy(hash, io.LimitReader(content, hashedBytes))
-	return fmt.Sprintf("%.8x", hash.Sum(nil)), err
+	fmt.Fprintln(hash, "file", info.Size())
+	if _, err := io.Copy(hash, io.LimitReader(content, headBytes)); err != nil {
+		return fingerprint{}, err
+	}
+	f := fingerprint{head: fmt.Sprintf("%.8x", hash.Sum(nil))}
+
+	isExecutable := info.Mode()&0o100 != 0
+	if !isExecutable && info.Size() <= headBytes {
+		return f, nil
+	}
+	fmt.Fprintln(hash, "executable", isExecutable)
+	_, err := io.Copy(hash, io.LimitReader(content, info.Size()-headBytes))
+	f.rest = fmt.Sprintf("%.8x", hash.Sum(nil))
+	return f, err
 }
 
-func hashLink(target string) string {
-	return fmt.Sprintf("%.8x", sha256.Sum256([]byte("link "+target)))
-}
+func hashLink(target string) fingerprint { return fingerprint{head: shortHash("link " + target)} }
 
-// hashLocal returns the hash of a local file, or "" for another kind than a regular file or a link.
-func hashLocal(name string, info fs.FileInfo) (string, error) {
+// hashLocal returns the fingerprint of a local file, or none for another kind than a regular file or a link.
+func hashLocal(name string, info fs.FileInfo) (fingerprint, error) {
 	if info.Mode()&fs.ModeSymlink != 0 {
 		target, err := os.Readlink(name)
 		return hashLink(target), err
 	}
 	if !info.Mode().IsRegular() {
-		return "", nil
+		return fingerprint{}, nil
 	}
 
 	f, err := draft.OpenRegular(name)
 	if err != nil {
-		return "", err
+		return fingerprint{}, err
 	}
 	defer f.Close()
-	return hashContent(f, info.Size())
+	return hashContent(f, info)
 }
 
 // isWithin reports whether a path in a volume is at or below another one. The root is ".".
@@ -60,12 +84,12 @@ func isWithin(name, dir string) bool { return bootspec.Within("/"+name, []string
 
 // below returns the files at or below a path.
 func (c contents) below(dir string) contents {
-	if hash := c[dir]; hash != "" {
-		return contents{dir: hash}
+	if c.has(dir) {
+		return contents{dir: c[dir]}
 	}
 
 	part := maps.Clone(c)
-	maps.DeleteFunc(part, func(name, _ string) bool { return !isWithin(name, dir) })
+	maps.DeleteFunc(part, func(name string, _ fingerprint) bool { return !isWithin(name, dir) })
 	return part
 }
 
@@ -80,7 +104,12 @@ func (c contents) fold(depth int) contents {
 			continue
 		}
 		dir := path.Join(".", path.Join(parts[:depth]...))
-		folded[dir] = fmt.Sprintf("%.8x", sha256.Sum256([]byte(folded[dir]+name+"\x00"+c[name])))
+		sum := folded[dir]
+		sum.head = shortHash(sum.head + name + "\x00" + c[name].head)
+		if c[name].rest != "" {
+			sum.rest = shortHash(sum.rest + name + "\x00" + c[name].rest)
+		}
+		folded[dir] = sum
 	}
 	return folded
 }
@@ -107,7 +136,7 @@ func (c contents) matchesArchive(top string, archive io.Reader) (bool, error) {
 		name := inVolume(header.Name)
 		switch header.Typeflag {
 		case tar.TypeReg:
-			found[name], err = hashContent(entries, header.Size)
+			found[name], err = hashContent(entries, header.FileInfo())
 		case tar.TypeSymlink:
 			found[name] = hashLink(header.Linkname)
 		case tar.TypeLink:
@@ -115,53 +144,8 @@ func (c contents) matchesArchive(top string, archive io.Reader) (bool, error) {
 		default:
 			continue
 		}
-		if err != nil || c[name] == "" || found[name] != c[name] {
+		if err != nil || !c.has(name) || found[name] != c[name] {
 			return false, err
 		}
 	}
-}
-
-// A baseline has the local files of a directory as they were when they last reached its volume.
-type baseline struct {
-	// Checkout identifies the machine and the directory from which the files came.
-	Checkout string `json:"checkout"`
-	// Files are folded at Depth, which is as large as the limit of the annotation permits.
-	Depth int      `json:"depth"`
-	Files contents `json:"files"`
-}
-
-// maxBaselineBytes is enough for some hundred files. The annotation is part of each list of volumes.
-const maxBaselineBytes = 16 << 10
-
-func newBaseline(root string, files contents) baseline {
-	const maxDepth = 16
-
-	b := baseline{Checkout: checkoutOf(root)}
-	for b.Depth = maxDepth; ; b.Depth-- {
-		b.Files = files.fold(b.Depth)
-		if b.fits() { // a depth of 0 has one entry
-			return b
-		}
-	}
-}
-
-func (b baseline) fits() bool { return len(b.String()) <= maxBaselineBytes }
-
-func (b baseline) String() string {
-	text, _ := json.Marshal(b) // all fields have plain types
-	return string(text)
-}
-
-// parseBaseline reports whether a text is a baseline, and returns it.
-func parseBaseline(text string) (b baseline, isValid bool) {
-	if json.Unmarshal([]byte(text), &b) != nil || b.Depth < 0 || b.Files == nil {
-		return b, false
-	}
-	maps.DeleteFunc(b.Files, func(name, _ string) bool { return !filepath.IsLocal(name) })
-	return b, true
-}
-
-func checkoutOf(root string) string {
-	machine, _ := os.Hostname() // without it, the path alone decides
-	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(machine+":"+root)))
 }

@@ -102,6 +102,7 @@ func (d *copiedDirectory) compare() {
 	// Another checkout lacks the files that Git ignores, and a user may delete the whole outdated directory.
 	countsDeletions := d.baseline.Checkout == checkoutOf(d.volume.root) && len(d.local) > 0
 	present := d.local.fold(d.baseline.Depth)
+	d.baseline.completeFrom(present)
 	all := maps.Clone(present)
 	if countsDeletions {
 		maps.Copy(all, d.baseline.Files)
@@ -119,7 +120,7 @@ func (d *copiedDirectory) readLocal(before time.Time) (older contents) {
 	older = contents{}
 	_ = filepath.Walk(filepath.Join(d.volume.root, d.top), func(file string, info fs.FileInfo, err error) error {
 		name := path.Join(".", Subpath(d.volume.root, file))
-		hash := ""
+		var hash fingerprint
 		if err == nil {
 			hash, err = hashLocal(file, info)
 		}
@@ -127,7 +128,7 @@ func (d *copiedDirectory) readLocal(before time.Time) (older contents) {
 		switch {
 		case err != nil: // such as the directory of a database, which belongs to another user
 			d.unreadable = append(d.unreadable, name)
-		case hash != "":
+		case hash != fingerprint{}:
 			d.local[name] = hash
 			if !info.ModTime().After(before) {
 				older[name] = hash
@@ -162,8 +163,8 @@ func (d *copiedDirectory) accept(names []string) {
 	for _, name := range names {
 		isAccepted[name] = true
 		delete(d.baseline.Files, name)
-		if hash := present[name]; hash != "" {
-			d.baseline.Files[name] = hash
+		if present.has(name) {
+			d.baseline.Files[name] = present[name]
 		}
 	}
 	d.unsent = slices.DeleteFunc(slices.Clone(d.unsent), func(name string) bool { return isAccepted[name] })
@@ -311,7 +312,7 @@ func (d *copiedDirectory) remedy(name string) string {
 	switch {
 	case len(d.local.below(name)) == 0:
 		return "blixard exec " + mount.vm + " -- rm -r " + quote(inGuest)
-	case d.local[name] == "": // a copy of the whole directory could overwrite newer data of the service
+	case !d.local.has(name): // a copy of the whole directory could overwrite newer data of the service
 		return fmt.Sprintf("send the files that you have edited in %s with 'blixard cp'", d.shown(name))
 	}
 

@@ -34,14 +34,22 @@ func checkOut(t *testing.T, root string, files map[string]string) {
 
 // compareWith compares root with the volume that an earlier comparison has created, or with none.
 func compareWith(root string, first *copiedDirectory) *copiedDirectory {
+	if first == nil {
+		return compareWithAnnotation(root, "")
+	}
+	return compareWithAnnotation(root, first.baseline.String())
+}
+
+// compareWithAnnotation compares root with a volume that has a baseline, or with none for "".
+func compareWithAnnotation(root, annotation string) *copiedDirectory {
 	d := &copiedDirectory{
 		project: &specfile.Project{Dir: filepath.Dir(root)},
 		volume:  localVolume{name: "conf", root: root},
 		top:     ".",
 		mounts:  []serviceMount{{service: "app", vm: "app", LocalMount: specfile.LocalMount{Source: root, Target: "/conf"}}},
 	}
-	if first != nil {
-		d.volume.old = &blixardv1.Volume{Annotations: map[string]string{vmspec.BaselineAnnotation: first.baseline.String()}}
+	if annotation != "" {
+		d.volume.old = &blixardv1.Volume{Annotations: map[string]string{vmspec.BaselineAnnotation: annotation}}
 	}
 	d.compare()
 	return d
@@ -112,6 +120,93 @@ func TestLargeDirectoryIsComparedByItsParts(t *testing.T) {
 		got, err := version.local.below("data").matchesArchive("data", bytes.NewReader(inGuest.Bytes()))
 		if got != want || err != nil {
 			t.Errorf("the comparison with the guest returns %t, %v; want %t", got, err, want)
+		}
+	}
+}
+
+// largeFile differs from one with another end only after the part that the hash of 0.1.0 covers.
+func largeFile(end string) string { return strings.Repeat("x", 9_000_000) + end }
+
+func makeExecutable(t *testing.T, file string) {
+	t.Helper()
+	if err := os.Chmod(file, 0o755); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestLateByteAndExecutableBitAreEdits(t *testing.T) {
+	for name, c := range map[string]struct {
+		otherFiles int
+		want       []string
+	}{
+		"single files":       {want: []string{"a/large", "b/script"}},
+		"folded directories": {otherFiles: 1000, want: []string{"a", "b"}},
+	} {
+		root := t.TempDir() + "/conf"
+		files := map[string]string{"a/large": largeFile("1"), "b/script": "true", "c/private": ""}
+		for i := range c.otherFiles {
+			files[fmt.Sprint("c/", i)] = "row"
+		}
+		checkOut(t, root, files)
+		first := compareWith(root, nil)
+
+		files["a/large"] = largeFile("2")
+		checkOut(t, root, files)
+		makeExecutable(t, root+"/b/script")
+		if err := os.Chmod(root+"/c/private", 0o600); err != nil { // as with another umask
+			t.Fatal(err)
+		}
+		d := compareWith(root, first)
+		if !slices.Equal(d.unsent, c.want) {
+			t.Errorf("%s: the edits are %q, want %q", name, d.unsent, c.want)
+		}
+
+		for _, edit := range c.want {
+			var inGuest bytes.Buffer
+			if err := archive.Pack(&inGuest, filepath.Join(root, edit), false); err != nil {
+				t.Fatal(err)
+			}
+			for version, want := range map[*copiedDirectory]bool{first: false, d: true} {
+				got, err := version.local.below(edit).matchesArchive(edit, bytes.NewReader(inGuest.Bytes()))
+				if got != want || err != nil {
+					t.Errorf("%s: the comparison of %s with the guest returns %t, %v; want %t", name, edit, got, err, want)
+				}
+			}
+		}
+	}
+}
+
+func TestBaselineOfTheFirstReleaseKeepsItsMeaning(t *testing.T) {
+	// 0.1.0 has recorded these hashes for the files below, with bin/script as a program.
+	for stored, wantEdits := range map[string][]string{
+		`"depth":16,"files":{"bin/script":"3842aa238a3de6aa","data/large":"5b3dac448e5fd427","plain":"c0bf29bc33652d5b"}`: {"bin/script", "data/large"},
+		`"depth":1,"files":{"bin":"bad148ad70d1ffd6","data":"2653bb310217c5cf","plain":"c0bf29bc33652d5b"}`:               {"bin", "data"},
+	} {
+		root := t.TempDir() + "/conf"
+		files := map[string]string{"data/large": largeFile("1"), "bin/script": "true", "plain": "one"}
+		annotation := `{"checkout":"` + checkoutOf(root) + `",` + stored + `}`
+		deploy := func(root string, files map[string]string) (unsent []string) {
+			checkOut(t, root, files)
+			_ = os.Chmod(root+"/bin/script", 0o755) // one checkout lacks the file
+			d := compareWithAnnotation(root, annotation)
+			annotation = d.baseline.String()
+			return d.unsent
+		}
+
+		if unsent := deploy(t.TempDir()+"/conf", map[string]string{"plain": "one"}); len(unsent) > 0 {
+			t.Errorf("a checkout without ignored files has the edits %q", unsent)
+		}
+		if unsent := deploy(root, files); len(unsent) > 0 {
+			t.Errorf("the recorded files have the edits %q", unsent)
+		}
+		if !strings.Contains(annotation, stored) {
+			t.Errorf("0.1.0 would find edits with the baseline %s", annotation)
+		}
+
+		files["data/large"] = largeFile("2")
+		checkOut(t, root, files)
+		if unsent := compareWithAnnotation(root, annotation).unsent; !slices.Equal(unsent, wantEdits) {
+			t.Errorf("the later edits are %q, want %q", unsent, wantEdits)
 		}
 	}
 }

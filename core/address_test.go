@@ -75,7 +75,7 @@ func (s *addressCluster) write() {
 }
 
 func (s *addressCluster) join(name string, server bool) {
-	s.submit(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Key: name, Server: server, Host: !server, MaxClusterVersion: 1}}})
+	s.submit(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Key: name, Server: server, Host: !server, MaxClusterVersion: cluster.MaxClusterVersion}}})
 	id := Identity{ClusterID: "c", Generation: 1, ID: s.record(name).Id, Name: name, Address: name, Key: name, Server: server, Host: !server}
 	s.install(name)(Join(id, s.leader().node.Status().Servers))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -55,7 +56,7 @@ func (v *testCluster) runLine(t *testing.T, td *datadriven.TestData) string {
 		v.runFor(2 * second)
 	case "join":
 		name := args[0]
-		op := &logv1.AddNodeOp{Name: name, Address: name, Server: !flags["host-only"], Host: true, MaxClusterVersion: 1}
+		op := &logv1.AddNodeOp{Name: name, Address: name, Server: !flags["host-only"], Host: true, MaxClusterVersion: cluster.MaxClusterVersion}
 		resp := v.doCommand(v.nodeIDs()[0], &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}})
 		if resp.Error != nil {
 			return "refused: " + resp.Error.Message + "\n"

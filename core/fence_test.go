@@ -28,7 +28,7 @@ func newFailoverCluster(t *testing.T) *failoverCluster {
 	var hosts []uint64
 	for i := range 3 {
 		name := fmt.Sprint("h", i)
-		op := &logv1.AddNodeOp{Name: name, Address: name, Host: true, MaxClusterVersion: 1}
+		op := &logv1.AddNodeOp{Name: name, Address: name, Host: true, MaxClusterVersion: cluster.MaxClusterVersion}
 		id := s.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}}).GetNode().Id
 		batch, err := Join(Identity{ClusterID: "c", Generation: 1, ID: id, Name: name, Address: name, Host: true}, s.nodes[1].node.Status().Servers)
 		if err != nil {

@@ -6,11 +6,12 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func addServerCommand(name string) *logv1.Command {
-	op := &logv1.AddNodeOp{Name: name, Address: name, Server: true, MaxClusterVersion: 1}
+	op := &logv1.AddNodeOp{Name: name, Address: name, Server: true, MaxClusterVersion: cluster.MaxClusterVersion}
 	return &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}}
 }
 
@@ -60,7 +61,7 @@ func TestUnstartedServerCanBeRemoved(t *testing.T) {
 	v.addNode(1, b)
 	v.runFor(5 * second)
 	for i, op := range []*logv1.Command{
-		{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, MaxClusterVersion: 1}}},
+		{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, MaxClusterVersion: cluster.MaxClusterVersion}}},
 		{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}},
 	} {
 		op.RequestId = fmt.Sprintf("0-%032d", 900+i)

@@ -306,7 +306,7 @@ func newThreeNodes(t *testing.T) *testCluster {
 	v.runFor(5 * second)
 	for i := 2; i <= 3; i++ {
 		name := fmt.Sprintf("n%d", i)
-		resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, MaxClusterVersion: 1}}})
+		resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, MaxClusterVersion: cluster.MaxClusterVersion}}})
 		if resp.Error != nil {
 			t.Fatal(resp.Error)
 		}

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -15,7 +16,7 @@ func (v *testCluster) invite(key string, server bool) uint64 {
 	v.t.Helper()
 	v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{Hash: key, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 60_000}}})
 	n := v.doCommand(1, &logv1.Command{Credential: &logv1.Credential{Key: key, Token: key},
-		Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: key, Address: key, Server: server, Host: !server, MaxClusterVersion: 1}}}).GetNode()
+		Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: key, Address: key, Server: server, Host: !server, MaxClusterVersion: cluster.MaxClusterVersion}}}).GetNode()
 	b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: n.GetId(), Address: key, Server: true, Key: key}, v.nodes[1].node.Status().Servers)
 	if err != nil {
 		v.t.Fatal(err)

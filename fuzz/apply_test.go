@@ -19,7 +19,7 @@ func newState() *cluster.State {
 	s := cluster.New()
 	s.Apply(1, 1, &logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: settings,
-		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, MaxClusterVersion: 1},
+		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, MaxClusterVersion: cluster.MaxClusterVersion},
 	}}})
 	s.Apply(2, 1, &logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
 		NodeId: 1, BootId: "b", Facts: &logv1.HostFacts{

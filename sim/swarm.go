@@ -97,6 +97,9 @@ func drawSettings(r *rand.Rand, seed uint64) *logv1.Settings {
 		MaxVmLeaseMs:     pickMs("max lease", 30_000, client.LongOwnLeaseMs, client.LongOwnLeaseMs),
 		KillMs:           pickMs("kill time", 0, 0, 0, 10_000, 20_000),
 		ServerAbsenceMs:  pickMs("server absence", 10_000, 10_000, 20_000, 0),
+
+		// Some clusters come from the first release, and their admin has not raised the version.
+		ClusterVersion: chance.Pick[uint32](chance.Stream(seed, "cluster version"), 0, 0, 0, 0, 0, 1),
 	}
 
 	// The default times cost the most renewals.

@@ -350,8 +350,8 @@ func (e *Exit) isSignalCrash() bool {
 	return diedOfSignal && !isStopSignal
 }
 
-// isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. Such a VM is restarted
-// regardless of its policy, and no failure is counted.
+// isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. No failure is counted
+// then, and the restart policy does not apply.
 func (e *Exit) isBlameless() bool {
 	switch e.Reason {
 	case vocab.Lapsed, vocab.Interrupted, vocab.HostRestarted, vocab.HostShutdown, vocab.Rebooted, vocab.CopyLost:

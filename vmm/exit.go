@@ -1,6 +1,7 @@
 package vmm
 
 import (
+	"cmp"
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -170,8 +171,11 @@ func blamelessRetryAt(now int64, exit *Exit, readyAt int64) int64 {
 // mayRestart reports whether the VM may start again after its newest exit. If the restart policy
 // forbids that, mayRestart sets the final status.
 func (u *Unit) mayRestart() bool {
-	if !u.isRestartUpToPolicy() {
+	if !u.hasExited() {
 		return true
+	}
+	if u.wasInterrupted() {
+		return u.mayRepeatInterruptedRun()
 	}
 	if restartsAfter(u.lastExit, u.Want.GetSpec(), u.restarts) {
 		return true
@@ -182,21 +186,45 @@ func (u *Unit) mayRestart() bool {
 	return false
 }
 
-// isRestartUpToPolicy reports whether the restart policy applies: the newest attempt belongs to the assigned
-// incarnation, and has ended by itself.
-func (u *Unit) isRestartUpToPolicy() bool {
-	if u.incarnation != u.Want.GetIncarnation().GetIndex() {
-		return false
+// mayRepeatInterruptedRun reports whether a VM may start again after an interruption. If not, it sets the final status.
+//
+// Whose fault an end was does not decide whether a repetition is safe. A service returns after a power cut, whatever
+// its restart policy is. A one-off that has appended to a ledger would append again.
+func (u *Unit) mayRepeatInterruptedRun() bool {
+	if !u.Want.GetSpec().GetOneOff() {
+		return true
 	}
 
-	hasExited := u.exitedAttempt != 0 && u.exitedAttempt >= u.attempt
-	if !hasExited {
-		return false
+	// A guest that was still loading its template has executed nothing.
+	hasNotBegun := u.lastExit.Reason == vocab.Interrupted
+	restartsForUpdate := u.Want.RestartWhenBuilt && u.specGeneration != u.Want.SpecGeneration
+	if hasNotBegun || restartsForUpdate {
+		return true
 	}
 
+	mark.Reach("one-offs: a host does not repeat an interrupted run")
+	cause := u.lastExit.Message
+	if u.exitRequested && u.lastExit.Reason != vocab.HostShutdown {
+		cause = "the cluster has stopped the VM"
+	}
+
+	// A program may exit with 0 when it is told to stop, although its work is not done.
+	u.status.exitCode = cmp.Or(u.lastExit.Code, codeSIGTERM)
+	u.setStatus(logv1.Phase_PHASE_FAILED, vocab.Interrupted, cause+"; a one-off does not start again by itself")
+	return false
+}
+
+// hasExited reports whether the newest attempt belongs to the assigned incarnation, and has ended.
+func (u *Unit) hasExited() bool {
+	isAssigned := u.incarnation == u.Want.GetIncarnation().GetIndex()
+	return isAssigned && u.exitedAttempt != 0 && u.exitedAttempt >= u.attempt
+}
+
+// wasInterrupted reports whether the newest attempt has not ended by itself, so that the restart policy does not apply.
+func (u *Unit) wasInterrupted() bool {
 	// A displaced VM restarts under any policy, but with the backoff of a failure, because it may grow again.
 	wasEndedByHost := u.exitRequested || u.Seen.HandedOver != 0 || u.Seen.SwitchError != "" || u.lastExit.Reason == vocab.Displaced
-	return !wasEndedByHost && !u.lastExit.isBlameless()
+	return wasEndedByHost || u.lastExit.isBlameless()
 }
 
 // ProgramExit returns the exit of a container whose program has ended with a code.

@@ -222,6 +222,11 @@ func (u *Unit) planCancelStart(now int64, c Context) *Action {
 // fallbackSpec returns the older spec to start while the newest is not built, or nil. A spec older
 // than the last one started here is not used, because the cluster has released its resources.
 func (u *Unit) fallbackSpec() *logv1.Generation {
+	// The newest spec would start later, as a second run.
+	if u.Want.GetSpec().GetOneOff() {
+		return nil
+	}
+
 	fallback := u.Want.GetFallback()
 	hasStartedHere := u.incarnation == u.Want.GetIncarnation().GetIndex()
 	if hasStartedHere && fallback.GetSpecGeneration() < u.specGeneration {

@@ -142,7 +142,7 @@ func (s *scene) randomStep(t *rapid.T) {
 	case "add":
 		if len(hosts) < 4 {
 			r := s.request(&logv1.AddNodeOp{
-				Name: strings.Repeat("h", 63), AnyName: true, Address: "a", Host: true, MaxClusterVersion: 1,
+				Name: strings.Repeat("h", 63), AnyName: true, Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion,
 			})
 			if n := r.GetNode(); n == nil || s.NodeByName(n.Name) != n || vmspec.ValidateDNSLabel(n.Name) != nil {
 				t.Fatalf("a node that takes any name is admitted as %v: %v", n, r.Error)
@@ -354,7 +354,7 @@ func TestLeaseTightensByAcknowledgement(t *testing.T) {
 		t.Fatal(l)
 	}
 	stale := observationOf(s.VM("a"), 4)
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: 1})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 	p := s.VM("a").Placement
 	if p.Lease != logv1.LeaseClass_LEASE_CLASS_NONE || p.TargetLease != logv1.LeaseClass_LEASE_CLASS_SHORT {
 		t.Fatalf("tightened without asking: %v", p)
@@ -413,7 +413,7 @@ func BenchmarkPlace(b *testing.B) {
 			s := singleNodeScene(b)
 			s.bootHost("n1")
 			for i := range hosts - 1 {
-				r := s.request(&logv1.AddNodeOp{Name: fmt.Sprint("h", i), Address: "a", Host: true, MaxClusterVersion: 1})
+				r := s.request(&logv1.AddNodeOp{Name: fmt.Sprint("h", i), Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 				f := defaultFacts()
 				f.Capacity = &logv1.Resources{Vcpus: 1 << 20, MemoryMib: 1 << 40, DiskMib: 1 << 40}
 				s.apply(&logv1.HostBootOp{NodeId: r.GetNode().Id, BootId: "b", Facts: f})

@@ -69,7 +69,7 @@ func TestClonedHostWaitsForLongWindow(t *testing.T) {
 	for _, machine := range []string{"", "another"} {
 		s := singleNodeScene(t)
 		s.bootAs("n1", "b1", "m")
-		s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: 1})
+		s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 		s.request(createOp("a", 64, 2))
 		s.fence("n1", epochFenced)
 		s.bootAs("n1", "b2", machine)

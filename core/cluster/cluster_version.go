@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/mark"
 )
 
 // MaxClusterVersion is the highest Settings.cluster_version that this code supports.
@@ -35,19 +36,19 @@ func (tx *tx) setMaxClusterVersion(op *logv1.MaxClusterVersionOp) *logv1.Respons
 	return nodeResponse(n)
 }
 
-// requireClusterVersion is called by a decision that is about to store a format of a cluster version. It raises the
-// cluster to that version, or returns a refusal if a member does not support it.
+// raiseClusterVersion raises the cluster to a version, or returns a refusal if a member does not support it. Only an
+// admin's change of the settings calls it, and must not be refused afterwards.
 //
 // Invariant: the state has only formats of its cluster version, and that version never falls. Suppose that n1, n2 and n3
-// all run a release with version 2, and nobody has used its new field. The cluster is still at version 1, so each node can
-// return to the old release. The first request that sets the field raises the version in the same entry. If n3 has
-// gone back by then, the request is refused. If n3 goes back later, it stops at that entry, and never drops the field.
-//
-// The caller must not refuse the request afterwards, because the version would stay raised. A dry run calls only refuseUnsupportedVersion.
-func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
-	refusal := tx.refuseUnsupportedVersion(version)
-	if refusal != nil || version <= tx.meta.Settings.GetClusterVersion() {
-		return refusal
+// have all been upgraded to a release with version 2. The cluster is still at version 1, and refuses each request with a
+// field of version 2, so each node can return to the old release. If n3 has gone back when the admin raises the version,
+// that request is refused. If n3 goes back later, it stops at that entry, and never drops a field.
+func (tx *tx) raiseClusterVersion(version uint32) *logv1.Response {
+	if version <= tx.meta.Settings.GetClusterVersion() {
+		return nil
+	}
+	if n := tx.MemberBelow(version); n != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionUnsupported, version, n.Name, n.MaxClusterVersion)
 	}
 
 	tx.meta.Settings = clone(tx.meta.Settings)
@@ -56,23 +57,34 @@ func (tx *tx) requireClusterVersion(version uint32) *logv1.Response {
 	return nil
 }
 
-// refuseUnsupportedVersion returns a refusal if the cluster is below a version, and can't rise to it.
-func (s *State) refuseUnsupportedVersion(version uint32) *logv1.Response {
-	if version <= s.meta.Settings.GetClusterVersion() {
-		return nil
-	}
-
+// MemberBelow returns a member that does not support a cluster version, or nil if the cluster can rise to it.
+func (s *State) MemberBelow(version uint32) *logv1.Node {
 	for n := range s.Nodes {
-		if n.MaxClusterVersion < version && limitsClusterVersion(n) {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClusterVersionUnsupported, version, n.Name, n.MaxClusterVersion)
+		if n.MaxClusterVersion < version && !isRemnant(n) {
+			return n
 		}
 	}
 	return nil
 }
 
+// checkClusterVersion refuses a request with a field or a value that the cluster can't store at its present version.
+func (s *State) checkClusterVersion(cmd *logv1.Command) *logv1.Response {
+	version := s.meta.Settings.GetClusterVersion()
+	if cmd.RequestId == "" || version >= MaxClusterVersion {
+		return nil
+	}
+
+	field, needed := logv1.FindNewerField(cmd, max(version, 1)) // a cluster that is being created has no version yet
+	if needed == 0 {
+		return nil
+	}
+	mark.Reach("upgrades: a request needs a newer cluster version")
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.FieldNeedsClusterVersion, field, needed, version)
+}
+
 // checkKnown refuses a request with an operation or a field of a newer release. Suppose that n2 is upgraded, accepts a VM
-// with a new field, and forwards it to the older leader n1. Otherwise n1 would ignore the field, or store it without
-// raising the cluster version. The reports of newer hosts are not requests, and are never refused.
+// with a new field, and forwards it to the older leader n1. Otherwise n1 would ignore the field, or store it although
+// the cluster version is too low. The reports of newer hosts are not requests, and are never refused.
 func checkKnown(cmd *logv1.Command) *logv1.Response {
 	if cmd.RequestId == "" {
 		return nil
@@ -81,9 +93,4 @@ func checkKnown(cmd *logv1.Command) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RequestOfNewerRelease)
 	}
 	return nil
-}
-
-// limitsClusterVersion reports whether the cluster must stay at a cluster version that a node supports.
-func limitsClusterVersion(n *logv1.Node) bool {
-	return !isRemnant(n)
 }

@@ -100,7 +100,7 @@ func TestClusterVersionNeverFalls(t *testing.T) {
 
 // withNewField adds a field that only a newer release has.
 func withNewField[M proto.Message](m M) M {
-	const unusedNumber = 2000
+	const unusedNumber = 9000
 	m.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, unusedNumber, protowire.VarintType), 1))
 	return m
 }
@@ -134,4 +134,35 @@ func TestVMWithSourceOfNewerReleaseCanBeLoaded(t *testing.T) {
 	if err != nil || loaded.VM("web") == nil {
 		t.Fatalf("got the error %v, want a state with the VM", err)
 	}
+}
+
+// sceneAtFirstVersion returns a cluster from the first release whose members are all upgraded.
+func sceneAtFirstVersion(t *testing.T) *scene {
+	s := webScene(t, statelessSpec())
+	s.meta.Settings = edited(s.meta.Settings, fields{"ClusterVersion": 1})
+	return s
+}
+
+func TestNewerFieldWaitsForItsClusterVersion(t *testing.T) {
+	s := sceneAtFirstVersion(t)
+	oneOff := edited(statelessSpec(), fields{"OneOff": true, "RestartPolicy": blixardv1.RestartPolicy_RESTART_POLICY_NEVER})
+	create := &logv1.CreateVMOp{Name: "job", Spec: oneOff}
+
+	s.refuse(create, codePrecondition, text.FieldNeedsClusterVersion, "one_off", 2, 1)
+	s.refuse(edited(create, fields{"ValidateOnly": true}), codePrecondition, text.FieldNeedsClusterVersion, "one_off", 2, 1)
+	s.accept(&logv1.CreateVMOp{Name: "db", Spec: statelessSpec()})
+	wantEqual(t, s.Settings().ClusterVersion, 1)
+
+	s.accept(settingsOp(fields{"ClusterVersion": 2}))
+	s.accept(create)
+}
+
+// Release 0.1.0 shows only the stored sentences of a template that it lacks.
+func TestRefusalKeepsItsSentencesAtTheFirstVersion(t *testing.T) {
+	s := sceneAtFirstVersion(t)
+	cmd := commandOf(&logv1.DeleteVMOp{Name: "none"})
+	answer := s.request(cmd)
+
+	stored := getRecord[*logv1.DedupeRecord](s.State, dedupeKey(cmd))
+	wantProto(t, stored.Response.Error, answer.Error)
 }

@@ -273,6 +273,11 @@ func (tx *tx) restartForRepair(volume *logv1.ClusterVolume) {
 		return
 	}
 
+	// The repair waits for the end of a one-off, which a restart would run again.
+	if vm.Spec.OneOff {
+		return
+	}
+
 	vm = copyVM(vm)
 	vm.Placement.Starts++
 	tx.putRecord(vmKey(vm.Name), vm)

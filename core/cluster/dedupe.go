@@ -86,7 +86,8 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	}
 
 	// The state holds codes and arguments, and no sentences, because those may differ between releases.
-	if resp.GetError() != nil {
+	// At version 1, a node may run release 0.1.0, which would show nothing for a template that it lacks.
+	if resp.GetError() != nil && tx.meta.Settings.GetClusterVersion() != 1 {
 		resp = clone(resp)
 		text.Strip(resp.Error)
 	}

@@ -89,7 +89,7 @@ func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
 	s.requestAs("ann", known, createOp("a", 64, 1))
 	s.index += RestoreGap
 	s.apply(&logv1.RestoreOp{
-		Node: &logv1.AddNodeOp{Name: "n2", Address: "b", Server: true, MaxClusterVersion: 1},
+		Node: &logv1.AddNodeOp{Name: "n2", Address: "b", Server: true, MaxClusterVersion: MaxClusterVersion},
 	})
 	if code := s.requestAs("ann", known, createOp("a", 64, 1)); code != unset {
 		t.Errorf("a retry that the backup has an answer for got %v", code)

@@ -89,7 +89,7 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 	switch td.Cmd {
 	case "host": // add a host if necessary, and boot it
 		if s.NodeByName(name) == nil {
-			resp = s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, Server: stringArg(td, "server", "") != "", MaxClusterVersion: 1})
+			resp = s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, Server: stringArg(td, "server", "") != "", MaxClusterVersion: MaxClusterVersion})
 		}
 		f := defaultFacts()
 		f.Capacity = &logv1.Resources{Vcpus: uint32(numberArg(td, "vcpus", 4)), MemoryMib: numberArg(td, "memory", 4096), DiskMib: 10000}
@@ -162,7 +162,7 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		s.term = s.term + 1
 		resp = s.apply(&logv1.RestoreOp{
 			NodeId: numberArg(td, "id", 0),
-			Node:   &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, MaxClusterVersion: 1},
+			Node:   &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, MaxClusterVersion: MaxClusterVersion},
 		})
 		s.index++
 		id := resp.GetNode().GetId()
@@ -173,7 +173,7 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		id := numberArg(td, "id", 0)
 		resp = s.request(&logv1.ReadmitOp{
 			NodeId: id, Generation: numberArg(td, "generation", 1),
-			Node: &logv1.AddNodeOp{Name: name, Address: "c", Server: stringArg(td, "server", "") != "", Host: true, MaxClusterVersion: 1},
+			Node: &logv1.AddNodeOp{Name: name, Address: "c", Server: stringArg(td, "server", "") != "", Host: true, MaxClusterVersion: MaxClusterVersion},
 		})
 	case "nodes":
 		out := fmt.Sprintf("generation %d, unconfirmed %t, voters %d\n", s.Meta().Generation, s.AwaitsConfirmation(), len(s.Meta().Voters))

@@ -254,7 +254,7 @@ func (s *scene) restoreBackup(backup []byte) *scene {
 	r.index = s.index + RestoreGap - 1
 	r.term = s.term + 1
 	wantAccepted(s.t, r.apply(&logv1.RestoreOp{
-		Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, MaxClusterVersion: 1},
+		Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, MaxClusterVersion: MaxClusterVersion},
 	}))
 	return &r
 }

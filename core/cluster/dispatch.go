@@ -52,6 +52,9 @@ func (tx *tx) checkCommand() *logv1.Response {
 		}
 	}
 
+	if refusal := tx.checkClusterVersion(tx.cmd); refusal != nil {
+		return refusal
+	}
 	if refusal := tx.checkPreconditions(tx.cmd); refusal != nil {
 		return refusal
 	}

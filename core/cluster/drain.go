@@ -136,7 +136,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 		vm = copyVM(vm)
 		vm.Placement.Held = false
 		if vm.Run {
-			vm.Placement.Starts++
+			repeatStart(vm)
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.Uncordoned, text.StartedAfterDrain.With())
 		}
 		tx.putRecord(vmKey(vm.Name), vm)

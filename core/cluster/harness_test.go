@@ -130,7 +130,7 @@ func singleNodeScene(t testingT) *scene {
 	s := emptyScene(t)
 	s.apply(&logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: sceneSettings(),
-		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, MaxClusterVersion: 1},
+		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, MaxClusterVersion: MaxClusterVersion},
 	})
 	return s
 }

@@ -134,7 +134,7 @@ func TestRefusalThatRaisesTheClusterVersionIsDiscarded(t *testing.T) {
 	s := upgradedExceptAnt(t)
 	s.supportVersion("ant", nextVersion)
 	s.wantDiscardedFor("would raise the cluster version", cordonAtRevision(s.Revision()), func(tx *tx) {
-		tx.requireClusterVersion(nextVersion)
+		tx.raiseClusterVersion(nextVersion)
 		tx.rememberAnswer(tx.cmd, &logv1.Response{Error: &logv1.Error{Code: codePrecondition}})
 	})
 }

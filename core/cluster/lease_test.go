@@ -13,7 +13,7 @@ import (
 func TestLosingHoldsForksLoosensLeases(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: 1})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 	f := defaultFacts()
 	f.Nix = true
 	report := func() {

@@ -19,7 +19,7 @@ func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 	s := singleNodeScene(t)
 	s.index++
 	s.Reconfigure(s.index, s.term, []uint64{FirstID}, nil, nil)
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, MaxClusterVersion: 1})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, MaxClusterVersion: MaxClusterVersion})
 	remove := func() *logv1.Response {
 		return s.request(&logv1.RemoveNodeOp{Name: "n1"})
 	}
@@ -36,7 +36,7 @@ func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 // Deleting a VM on a fenced host frees its resources, and advances the node's revision for watchers.
 func TestDeleteOnFencedHostUpdatesNode(t *testing.T) {
 	s := singleNodeScene(t)
-	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: 1})
+	s.request(&logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 	host := s.NodeByName("n2").Id
 	s.bootHost("n2")
 	s.request(createOp("a", 64, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT))

@@ -519,7 +519,7 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 func (tx *tx) abortMigration(vm *logv1.VM, why string) {
 	// The move has shut the VM down, so the source starts it again, whatever its restart policy is.
 	if StoppedForMigration(vm) && vm.Placement != nil {
-		vm.Placement.Starts++
+		repeatStart(vm)
 	}
 
 	migration := clone(vm.Migration)
@@ -753,6 +753,9 @@ func (tx *tx) switchOver(op *logv1.SwitchoverOp) *logv1.Response {
 		tx.withdrawKernel(vm)
 	}
 	vm.Status = tx.switchedStatus(vm, to)
+	if migration.Offline {
+		tx.interruptOneOff(vm, text.HasLeftToMove.With(from.Name))
+	}
 	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
 
 	// The target has reserved what the VM needed when the move began. Since then, the source may have started

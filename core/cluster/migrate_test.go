@@ -26,7 +26,7 @@ type moves struct {
 
 // setUp sets up two hosts with a VM that could move.
 func (m *moves) setUp(t *rapid.T, s *scene) {
-	s.request(&logv1.AddNodeOp{Name: "h", Address: "a", Host: true, MaxClusterVersion: 1})
+	s.request(&logv1.AddNodeOp{Name: "h", Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 	s.bootHost("h")
 	s.createRunning("a", 500)
 }
@@ -168,7 +168,7 @@ func migratingScene(t *testing.T) (*scene, *logv1.VM) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
 	for _, name := range []string{"n2", "n3"} {
-		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, MaxClusterVersion: 1})
+		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, MaxClusterVersion: MaxClusterVersion})
 		s.bootHost(name)
 	}
 	s.apply(&logv1.AnnounceArtifactOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})

@@ -585,6 +585,12 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	tx.failPendingSnapshots(node, vm)
 
 	vm = copyVM(vm)
+	hostLoss := lossOf(vm, node)
+	hasNeverRun := vm.Placement.UnlessRun && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE // its host has confirmed that
+	if !hasNeverRun && tx.interruptOneOff(vm, why) {
+		tx.deleteAfterEnd(vm)
+	}
+
 	isMoving := vm.Placement.Leaving && !vm.Deleting
 	if isMoving {
 		tx.leaveDisks(vm, node)
@@ -594,10 +600,10 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 		tx.forgetLostBuilds(vm, node.Id)
 	}
 	tx.withdrawKernel(vm)
-	vm.HostLoss = lossOf(vm, node)
+	vm.HostLoss = hostLoss
 	vm.Placement = nil
 	vm.Deallocated = !vm.Run || record.HasFinished(vm)
-	if record.IsMigratingOffline(vm) && !vm.Run {
+	if record.IsMigratingOffline(vm) && vm.Deallocated {
 		tx.endOffline(vm, nil)
 	}
 

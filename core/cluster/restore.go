@@ -249,6 +249,9 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 		return
 	}
 
+	// A one-off may have begun since the state was saved, even if it had no host then.
+	tx.interruptOneOff(vm, text.ClusterWasRestored.With())
+
 	vm.Placement = nil
 	vm.Migration = nil
 	vm.CopyNodes = nil

@@ -27,7 +27,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if resp := tx.checkSettings(next); resp != nil {
 		return resp
 	}
-	if resp := tx.requireClusterVersion(next.ClusterVersion); resp != nil {
+	if resp := tx.raiseClusterVersion(next.ClusterVersion); resp != nil {
 		return resp
 	}
 

@@ -311,9 +311,10 @@ func (s *State) HostLossRisk(vm *logv1.VM) copies.Risk {
 }
 
 // ExpectsFailover reports whether a started VM has a host, and either has copies, or is built by Nix and needs none to fail over.
+// A one-off never fails over.
 func (s *State) ExpectsFailover(vm *logv1.VM) bool {
 	isStarted := vm.Run && !vm.Deleting && !record.HasFinished(vm)
-	if !isStarted || vm.Placement == nil {
+	if !isStarted || vm.Placement == nil || vm.Spec.OneOff {
 		return false
 	}
 

@@ -16,7 +16,7 @@ func smallHostsScene(t testingT, names ...string) *scene {
 	s := singleNodeScene(t)
 	for _, name := range names {
 		if s.NodeByName(name) == nil {
-			s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, MaxClusterVersion: 1})
+			s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 		}
 		n := s.NodeByName(name)
 		s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: defaultFacts()})

@@ -21,7 +21,7 @@ func keyedScene(t *testing.T, spec *blixardv1.VMSpec) *scene {
 		s.accept(&logv1.AnnounceArtifactOp{Digest: digest, Size: 1, NodeId: 1})
 	}
 	for _, name := range []string{"s", "a", "b", "c"} {
-		s.accept(&logv1.AddNodeOp{Name: name, Key: name, Address: name + ":1", Server: name == "s", Host: name != "s", MaxClusterVersion: 1})
+		s.accept(&logv1.AddNodeOp{Name: name, Key: name, Address: name + ":1", Server: name == "s", Host: name != "s", MaxClusterVersion: MaxClusterVersion})
 		facts := defaultFacts()
 		facts.Nix = true
 		s.apply(&logv1.HostBootOp{NodeId: s.NodeByName(name).Id, BootId: "b", Facts: facts})

@@ -25,7 +25,7 @@ const (
 func nixScene(t *testing.T) *scene {
 	s := singleNodeScene(t)
 	for _, name := range []string{"n2", "n3"} {
-		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, MaxClusterVersion: 1})
+		s.request(&logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, MaxClusterVersion: MaxClusterVersion})
 	}
 	s.Nodes(func(n *logv1.Node) bool {
 		f := defaultFacts()

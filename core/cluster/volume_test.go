@@ -22,7 +22,7 @@ import (
 func storageScene(t testingT) *scene {
 	s := networkScene(t, "10.0.0.0/24")
 	for _, name := range []string{"n2", "n3"} {
-		s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, MaxClusterVersion: 1})
+		s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, MaxClusterVersion: MaxClusterVersion})
 	}
 	for _, id := range s.hostsByID() {
 		n := s.Node(id)

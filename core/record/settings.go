@@ -15,7 +15,7 @@ import (
 
 // MaxClusterVersion is the highest Settings.cluster_version that this code supports. Raise it in a release that stores
 // something new, such as a field. A changed decision needs no new version, because only the leader decides.
-const MaxClusterVersion = 1
+const MaxClusterVersion = 2
 
 // The largest kill time and clock drift that the settings accept.
 const (

@@ -34,8 +34,9 @@ type Reason string
 const (
 	OneCopy      Reason = "OneCopy"
 	NoInSyncCopy Reason = "NoInSyncCopy"
-	Share        Reason = "Share"   // the VM uses a directory that only its host has
-	Policy       Reason = "Policy"  // on_host_loss is wait
+	Share        Reason = "Share"  // the VM uses a directory that only its host has
+	Policy       Reason = "Policy" // on_host_loss is wait
+	OneOff       Reason = "OneOff"
 	NoLease      Reason = "NoLease" // no lease ends the VM on its host
 	NoImage      Reason = "NoImage"
 	NoSystem     Reason = "NoSystem" // the next host can't get the Nix system from a remaining one
@@ -56,7 +57,10 @@ type VM struct {
 }
 
 // IsDown reports whether the loss stops the VM although its spec does not ask for that.
-func (vm VM) IsDown() bool { return vm.Fate != Stopped && vm.Reason != "" && vm.Reason != Policy }
+func (vm VM) IsDown() bool {
+	isAskedFor := vm.Reason == Policy || vm.Reason == OneOff
+	return vm.Fate != Stopped && vm.Reason != "" && !isAskedFor
+}
 
 // Address is the forecast for a floating address.
 type Address struct {
@@ -406,6 +410,8 @@ func (l *Loss) whyNotMoved(before *logv1.VM) Reason {
 	switch {
 	case !l.Quorum:
 		return NoQuorum
+	case before.Spec.OneOff:
+		return OneOff
 	case before.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		return Policy
 	case l.waitsForData(before):

@@ -81,6 +81,8 @@ var (
 		"install the cluster's version of Blixard on this machine, run 'blixard node restart', and repeat the command")
 	ClusterVersionUnsupported = define("ClusterVersionUnsupported", "the request needs cluster version %[1]s, and %[2]s supports only %[3]s",
 		"install a version of Blixard that supports it on each node ('blixard node list -o wide' shows the versions), and repeat the command")
+	FieldNeedsClusterVersion = define("FieldNeedsClusterVersion", "the field %[1]s needs cluster version %[2]s, and the cluster has version %[3]s",
+		"upgrade all nodes, and then run 'blixard cluster settings update --cluster-version %[2]s'")
 	RequestOfNewerRelease = define("RequestOfNewerRelease", "the request uses a feature that the leader's version of Blixard does not have",
 		"install the newer version of Blixard on each node that 'blixard node list -o wide' shows with an older one, and repeat the command")
 	MachineNotListed = define("MachineNotListed",

@@ -222,16 +222,19 @@ func renderTemplate(name string, args []string) string {
 }
 
 // Fill sets the message and advice of a stored error. An error with an unknown reason, as from a
-// newer version, is left unchanged.
+// newer version, keeps its sentences, or else shows its reason and arguments.
 func Fill(err *logv1.Error) {
-	t := templates[err.GetReason()]
-	if t == nil {
-		return
+	args := make([]string, len(err.GetArgs()))
+	for i, a := range err.GetArgs() {
+		args[i] = Sentence(a)
 	}
 
-	args := make([]string, len(err.Args))
-	for i, a := range err.Args {
-		args[i] = Sentence(a)
+	t := templates[err.GetReason()]
+	if t == nil {
+		if err != nil && err.Message == "" {
+			err.Message = renderTemplate(err.Reason, args)
+		}
+		return
 	}
 	err.Message = t.fillFormat(t.message, args)
 	err.Advice = t.fillFormat(t.advice, args)

@@ -66,6 +66,14 @@ func TestUnknownReasonKeepsItsSentences(t *testing.T) {
 	}
 }
 
+func TestUnknownReasonWithoutSentencesShowsItsArguments(t *testing.T) {
+	err := &logv1.Error{Reason: "OfANewerVersion", Args: []string{"web", DeletedByUser.With()}}
+	Fill(err)
+	if want := "OfANewerVersion web deleted by a user"; err.Message != want {
+		t.Errorf("%q, want %q", err.Message, want)
+	}
+}
+
 func TestNodeAddressMayBeEmpty(t *testing.T) {
 	for address, want := range map[string]string{"ant:2": "a machine from before the restore, at ant:2", "": "a machine from before the restore, without a network address"} {
 		if got := Sentence(NodeReadmitted.With(7, NodeAddress(address))); got != want {

@@ -66,6 +66,7 @@ var (
 		"write it like 02:00:00:00:00:01, with an even first byte, or remove it")
 	MachineNeedsQEMU       = define("MachineNeedsQEMU", "only VMs with image or boot under QEMU have machine types", "remove it")
 	ModuleEmpty            = define("ModuleEmpty", "the module is empty", "write a module, such as { services.nginx.enable = true; }")
+	OneOffNeedsPolicy      = define("OneOffNeedsPolicy", "a one-off requires the restart policy never", "change the policy, or remove one_off")
 	MaxRestartsNeedsPolicy = define("MaxRestartsNeedsPolicy", "a number of restarts requires the restart policy on-failure", "change the policy, or remove it")
 	ModuleNameInvalid      = define("ModuleNameInvalid",
 		"%[1]q is not a valid name of a module",

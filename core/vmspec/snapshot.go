@@ -78,6 +78,7 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.MaxRestarts = from.MaxRestarts
 	to.OnLeaseEnd = from.OnLeaseEnd
 	to.OnUpdate = from.OnUpdate
+	to.OneOff = from.OneOff
 	to.Prebuild = from.Prebuild
 	to.Priority = from.Priority
 	to.Require = from.Require

@@ -37,6 +37,9 @@ const (
 // DefaultStopGraceMs is how long a guest or a container may take to stop, unless its spec has a time.
 const DefaultStopGraceMs = 20_000
 
+// OneOffClusterVersion is the cluster version that one_off needs.
+const OneOffClusterVersion = 2
+
 // ValidateVM returns the first error in a VM's name and spec, or nil. The API calls it to fail
 // early, and Apply calls it again.
 func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
@@ -179,6 +182,9 @@ func checkWeights(s *blixardv1.VMSpec) *logv1.Error {
 func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
 	if s.GetMaxRestarts() != 0 && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
 		return text.Invalid("spec.max_restarts", text.MaxRestartsNeedsPolicy)
+	}
+	if s.GetOneOff() && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
+		return text.Invalid("spec.one_off", text.OneOffNeedsPolicy)
 	}
 	if s.GetPrebuild() != 0 && !NixBuilt(s) {
 		return text.Invalid("spec.prebuild", text.PrebuildNeedsNix)

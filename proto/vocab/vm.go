@@ -107,6 +107,6 @@ const (
 	Displaced     VMReason = "Displaced"     // the host ran short of memory, and the instance was furthest above its reservation
 	NotArrived    VMReason = "NotArrived"    // an incoming migration failed
 	ShareLost     VMReason = "ShareLost"     // virtiofsd exited
-	Interrupted   VMReason = "Interrupted"   // the daemon exited while loading a template
+	Interrupted   VMReason = "Interrupted"   // a one-off was ended before it had finished, or the daemon exited while loading a template
 	HostRestarted VMReason = "HostRestarted" // the host lost power, or was restarted
 )

@@ -31,6 +31,7 @@ func Collect(view *cluster.State, forecast backend.Forecast, certificates map[st
 		func() []*blixardv1.Alert { return ofCopies(view) },
 		func() []*blixardv1.Alert { return ofFailovers(view, forecast) },
 		func() []*blixardv1.Alert { return OfBackups(view, now) },
+		func() []*blixardv1.Alert { return ofUpgrade(view) },
 	} {
 		if bug := cluster.Catch("alerts", func() { alerts = append(alerts, collect()...) }); bug != nil {
 			alerts = append(alerts, bugAlert(bug))

@@ -28,6 +28,8 @@ const (
 	kernelFailed   = "KernelFailed"
 	kernelOutdated = "KernelOutdated"
 
+	upgradeUnfinished = "UpgradeUnfinished"
+
 	certificateMissing  = "CertificateMissing"
 	certificateExpiring = "CertificateExpiring"
 )
@@ -68,6 +70,9 @@ var Types = map[string]Type{
 
 	kernelFailed:   {time.Minute, "A new kernel or agent did not boot, so a VM has returned to its previous one."},
 	kernelOutdated: {0, "VMs that are not pinned have lacked the current kernel or agent for 30 days."},
+
+	// The admin who has upgraded the last node may be about to raise the version.
+	upgradeUnfinished: {15 * time.Minute, "All nodes are upgraded, but the cluster version is not raised. The message names the repairs that wait for that."},
 
 	// By default, an absent copy is replaced after 10 minutes.
 	copyMissing: {15 * time.Minute, "A volume has fewer in-sync copies than it should."},

@@ -193,7 +193,7 @@ func VMAtRisk(view *cluster.State, vm *logv1.VM, risk copies.Risk) *blixardv1.VM
 		status.Generation = vm.SpecGeneration
 	}
 	status.CopyNodes = Each(vm.CopyNodes, name)
-	status.SurvivesHostLoss = risk == "" && len(vm.CopyNodes) > 0
+	status.SurvivesHostLoss = risk == "" && len(vm.CopyNodes) > 0 && !vm.Spec.OneOff
 	if view.ExpectsFailover(vm) {
 		status.HostLossRisk = string(risk)
 	}

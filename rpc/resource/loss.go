@@ -26,6 +26,7 @@ var lossMessages = map[rehearse.Reason]string{
 	rehearse.NoInSyncCopy:  "no remaining host has an in-sync copy of the disks",
 	rehearse.Share:         "the VM uses a directory of its host that is not declared with 'blixard serve --shared-path'",
 	rehearse.Policy:        "on_host_loss is wait",
+	rehearse.OneOff:        "a one-off does not start again by itself",
 	rehearse.NoLease:       "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
 	rehearse.NoImage:       "no remaining node has the image yet",
 	rehearse.NoSystem:      "no remaining host that could run it has its Nix system, or can copy that",

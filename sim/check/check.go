@@ -43,6 +43,7 @@ type env struct {
 	snapshots   snapshotsChecker
 	images      imagesChecker
 	specs       specsChecker
+	oneOffs     oneOffsChecker
 	quiet       quietChecker
 	suspensions suspensionsChecker
 }
@@ -55,7 +56,7 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract",
 	"convergence", "damage", "decisions", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
 	"effects", "events", "fences", "floating", "forecasts", "grace", "histories", "hostkeys", "images", "imports", "instances", "kernels", "leaders",
-	"leases", "logs", "memory", "messages", "migrations", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
+	"leases", "logs", "memory", "messages", "migrations", "one-offs", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
 	"records", "refusals", "replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services",
 	"shares", "shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts", "times",
 	"trials", "undisturbed", "updates", "versions", "volumes", "votes", "watch", "witness", "writable-layers",
@@ -106,7 +107,7 @@ func (w *env) checkersInOrder() []checker {
 		&versionsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
 		&capacityChecker{}, &queriesChecker{}, &placedChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
-		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{},
+		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{}, &w.oneOffs,
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &importsChecker{}, &sharesChecker{}, &stallsChecker{},
 		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{}, &kernelsChecker{},
 		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},

@@ -140,6 +140,9 @@ func (w *env) endedMismatch(vm *logv1.VM) string {
 	status := vm.GetStatus()
 	reason := vocab.ReasonOf(status)
 	isShownAsEnded := isOneOf(status.GetPhase(), logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED)
+	if isShownAsEnded && reason == vocab.Interrupted && record.HasFinished(vm) && w.oneOffs.hasBeenOneOff(vm) {
+		return ""
+	}
 	if !isShownAsEnded || isOneOf(reason, vocab.Interrupted, vocab.Rebooted, vocab.HostShutdown) {
 		return w.withStatus(vm, "has ended")
 	}

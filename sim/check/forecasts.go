@@ -133,7 +133,7 @@ func (f forecast) isPossible(vm *logv1.VM, told rehearse.VM) bool {
 		return !isStarted
 	case rehearse.Waits, rehearse.NoHost:
 		asksToWait := vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
-		return isStarted && (asksToWait || !f.Survives())
+		return isStarted && (asksToWait || vm.Spec.OneOff || !f.Survives())
 	case rehearse.Restarts, rehearse.RestartsEmpty:
 		return isStarted && f.Quorum && f.canRestart(vm, told)
 	}

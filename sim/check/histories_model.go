@@ -246,6 +246,11 @@ func (s modelVM) stepRefused(op *client.Operation) (bool, modelVM) {
 	case logv1.ErrorCode_ERROR_CODE_INVALID:
 		return s.mayBeInvalid(op), s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
+		// This refusal does not depend on the VM. The checker refusals tests that it is true.
+		if op.Error.Reason == text.FieldNeedsClusterVersion.Name {
+			return true, s
+		}
+
 		// Another VM has one of the volumes or domains, and the name is free. The checker refusals tests that.
 		isAboutDomain := op.Error.Reason == text.DomainIsClaimed.Name || op.Error.Reason == text.DomainOfOtherProject.Name
 		isDomainTaken := op.Verb == client.Create && isAboutDomain

@@ -118,7 +118,11 @@ func (e *recordsEntry) checkStatus(old *logv1.VMStatus, vm *logv1.VM) {
 		part := reportedPart(status)
 		isKept := logv1.Equal(part, reportedPart(old))
 		isCleared := logv1.Equal(part, reportedPart(nil))
-		e.require("a field that only hosts report", isKept || isCleared)
+
+		// No host reports the end of a one-off that loses its placement, so the cluster gives it the exit code of SIGKILL.
+		killed := &logv1.VMStatus{ExitCode: 137, Attempt: old.GetAttempt(), SpecGeneration: old.GetSpecGeneration()}
+		isInterrupted := isInterruptedOneOff(vm) && vm.Placement == nil && logv1.Equal(part, killed)
+		e.require("a field that only hosts report", isKept || isCleared || isInterrupted)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 //   - A node that shuts down starts no guest, and reports the end only when no VM has a process.
 //   - While the state records a complete shutdown, no guest of that boot runs.
 //   - After its last guest, a node waits only briefly for the cluster.
-//   - The exit of a guest that a shutdown has stopped is not a failure, and does not end the VM's run.
+//   - The exit of a guest that a shutdown has stopped is not a failure, and ends only the run of a one-off.
 //   - A VM leaves only if it has no data that is only on the host, and another host has room.
 type shutdownsChecker struct {
 	nodes     map[*world.Machine]*nodeShutdown
@@ -142,7 +142,7 @@ func (ck *shutdownsChecker) checkNoFailure(w *env, old, vm *logv1.VM) {
 	status := vm.Status
 
 	isNewlyFinished := vm.FinishedRun == vm.RunGeneration && old.GetFinishedRun() != vm.FinishedRun
-	endsRun := isNewlyFinished && status.Attempt == stopped.Attempt
+	endsRun := isNewlyFinished && status.Attempt == stopped.Attempt && !isInterruptedOneOff(vm)
 	countsFailure := status.LastFailure.GetAttempt() == stopped.Attempt && !logv1.Equal(status.LastFailure, old.GetStatus().GetLastFailure())
 	if !endsRun && !countsFailure {
 		return

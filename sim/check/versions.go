@@ -1,11 +1,16 @@
 package check
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
+
+// OnlyFormatsOfVersion is the promise that keeps the way back from an upgrade open.
+const OnlyFormatsOfVersion = "the state has only formats of its cluster version"
 
 // versionsChecker checks that the cluster's version never falls, and rises only to a version that every
 // member has supported. No server applies entries above the maximum version of its binary.
@@ -29,6 +34,10 @@ func (ck *versionsChecker) subscribe(w *env) {
 
 func (ck *versionsChecker) onEntry(w *env, latest *newest.State) {
 	version := latest.Meta.GetSettings().GetClusterVersion()
+	if version < cluster.MaxClusterVersion {
+		checkFormats(w, latest, version)
+	}
+
 	previous := ck.version
 	if version == previous {
 		return
@@ -49,6 +58,29 @@ func (ck *versionsChecker) onEntry(w *env, latest *newest.State) {
 		if !hasLeft && known < version {
 			w.FailRun("the cluster version is raised when every member supports it", "index %d: to %d, and no binary of node %d knew more than %d",
 				latest.Index, version, id, known)
+		}
+	}
+}
+
+// checkFormats checks that a release with a cluster version could read the records that an entry has changed.
+func checkFormats(w *env, latest *newest.State, version uint32) {
+	changed := []proto.Message{latest.Meta}
+	for _, c := range latest.ChangedVMs {
+		changed = append(changed, c.New)
+	}
+	for _, c := range latest.ChangedVolumes {
+		changed = append(changed, c.New)
+	}
+	for _, c := range latest.ChangedSnapshots {
+		changed = append(changed, c.New)
+	}
+	for _, id := range latest.ChangedNodes {
+		changed = append(changed, latest.Nodes[id])
+	}
+
+	for _, record := range changed {
+		if field, needed := logv1.FindNewerField(record, max(version, 1)); needed != 0 {
+			w.FailRun(OnlyFormatsOfVersion, "index %d: %s needs cluster version %d, and the cluster has %d", latest.Index, field, needed, version)
 		}
 	}
 }

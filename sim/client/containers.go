@@ -197,6 +197,12 @@ func (c *client) drawContainer(tag string) *blixardv1.VMSpec {
 		OnHostLoss:     chance.Pick(r, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
 	}
 
+	// As with 'blixard run', with or without --rm.
+	if layerMiB == 0 {
+		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		spec.OneOff = true
+	}
+
 	if c.workload.Copies > 0 {
 		spec.Copies = c.drawCopyCount()
 	}

@@ -171,6 +171,7 @@ func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *bl
 	switch r.IntN(10) {
 	case 0, 1:
 		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		spec.OneOff = mark.salted(2000).oneIn(2)
 	case 2, 3:
 		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	case 4:

@@ -216,6 +216,7 @@ func (c *client) redrawRestartPolicy(spec *blixardv1.VMSpec) {
 	const onFailure = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	spec.RestartPolicy = chance.Pick(c.choice, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, blixardv1.RestartPolicy_RESTART_POLICY_NEVER, onFailure)
 
+	spec.OneOff = spec.OneOff && spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	spec.MaxRestarts = 0
 	if spec.RestartPolicy == onFailure {
 		spec.MaxRestarts = c.choice.Uint32N(3)

@@ -14,7 +14,7 @@ type Situation struct {
 	Story  func(*sim.Story)
 }
 
-var situations = slices.Concat(clusterSituations, copySituations, deploySituations, leaseSituations, podSituations, restoreSituations, vmSituations)
+var situations = slices.Concat(clusterSituations, copySituations, deploySituations, leaseSituations, oneOffSituations, podSituations, restoreSituations, vmSituations)
 
 // reaches returns the situation of a story in a world.
 func reaches(story func(*sim.Story), config sim.Config, marks ...string) Situation {

@@ -6,12 +6,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 
 	"github.com/blixard/blixard/cmd/blixard/e2e"
 	"github.com/blixard/blixard/cmd/blixard/torture"
+	"github.com/blixard/blixard/core/record"
 )
 
 // A cluster begins with the programs of testdata/releases/previous. During the first storms, its machines get those of the
@@ -150,7 +153,50 @@ func (m *tortureMachine) oldProcesses() (old []hostProcess) {
 func (r *tortureRun) finishUpgrade() bool {
 	return r.await("the new daemons and routers", r.checkUpgraded) &&
 		r.await("the new agent in each guest", r.patchOutdatedGuests) &&
+		r.raiseClusterVersion() &&
 		r.awaitHealth("after the upgrade")
+}
+
+// raiseClusterVersion is the last step of the guide to upgrades. It does nothing if the previous release has the same version.
+func (r *tortureRun) raiseClusterVersion() bool {
+	version := strconv.Itoa(record.MaxClusterVersion)
+	settings := r.blixard(briefly, "cluster", "settings")
+	if regexp.MustCompile(`(?m)^cluster-version\s+` + version + `\s`).MatchString(settings.out) {
+		return true
+	}
+
+	hasAlert := func() error {
+		if alerts := r.blixard(briefly, "alert", "list"); !strings.Contains(alerts.out, "UpgradeUnfinished") {
+			return fmt.Errorf("%v", alerts)
+		}
+		return nil
+	}
+	return r.await("the alert about the unfinished upgrade", hasAlert) &&
+		r.insist("cluster", "settings", "update", "--cluster-version", version) &&
+		r.failToGoBack()
+}
+
+// failToGoBack gives the leader the previous programs, which must refuse its data, and then the new ones.
+func (r *tortureRun) failToGoBack() bool {
+	leader := (*r.roles.Load())[torture.Leader]
+	m := r.machines[slices.IndexFunc(r.machines, func(m *tortureMachine) bool { return m.Name == leader })]
+	restartWith := func(programs string) {
+		m.install(programs)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.Signal(syscall.SIGTERM)
+	}
+
+	restartWith(r.buildPrevious())
+	defer restartWith(e2e.ProgramDir())
+	return r.await("the refusal of the previous daemon", func() error {
+		result := r.runCommand(r.command([]*tortureMachine{m}, briefly, "vm", "list"))
+		if !strings.Contains(result.err, "older than the cluster") {
+			return fmt.Errorf("%s: %v", m.Name, result)
+		}
+		r.say("%s can't go back after the cluster version has risen: %v", m.Name, result)
+		return nil
+	})
 }
 
 // checkUpgraded requires new daemons and routers. Shims and block servers may last as long as their VMs.

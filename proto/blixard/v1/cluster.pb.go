@@ -347,7 +347,7 @@ type Settings struct {
 	VcpuOvercommit float64 `protobuf:"fixed64,6,opt,name=vcpu_overcommit,json=vcpuOvercommit,proto3" json:"vcpu_overcommit,omitempty"`
 	// How long a repeated request gets the first answer (default 10 min).
 	RequestRetention *durationpb.Duration `protobuf:"bytes,7,opt,name=request_retention,json=requestRetention,proto3" json:"request_retention,omitempty"`
-	// The version of the formats that the cluster stores. It rises with the first use of a newer feature, or when it is set, and never
+	// The version of the formats that the cluster stores. It rises only when it is set, and never
 	// falls. All members must support it, and none can return to an older version of Blixard afterwards.
 	ClusterVersion uint32 `protobuf:"varint,8,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	// Output only. How long after the loss of a host its VMs start elsewhere at the earliest. It follows from the lease.

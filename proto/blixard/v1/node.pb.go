@@ -2448,7 +2448,7 @@ type LossVM struct {
 	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
 	// The time from the loss until the VM is started, is suspended or ends. The boot of the guest follows.
 	Delay *durationpb.Duration `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
-	// One word for programs: OneCopy, OnlyDirectory, NoInSyncCopy, Share, Policy, NoLease, NoImage, NoSystem,
+	// One word for programs: OneCopy, OnlyDirectory, NoInSyncCopy, Share, Policy, OneOff, NoLease, NoImage, NoSystem,
 	// NoQuorum, Restored or NoHostFits. Empty: nothing keeps the VM from running.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason as a clause for people.

@@ -741,7 +741,10 @@ type VMSpec struct {
 	BackupSystem *bool `protobuf:"varint,761,opt,name=backup_system,json=backupSystem,proto3,oneof" json:"backup_system,omitempty"`
 	// What the VM waits for before it starts, for up to 5 min. At most 64. A restart on the same host does not wait.
 	// 'blixard deploy' adds the entries of depends_on. A change needs no restart.
-	StartAfter    []*Dependency `protobuf:"bytes,770,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
+	StartAfter []*Dependency `protobuf:"bytes,770,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
+	// The VM boots at most once for each start or restart by a user. If its host reboots, is lost or stops the VM, the VM
+	// fails with the reason Interrupted. Requires RESTART_POLICY_NEVER and cluster version 2. A change needs no restart.
+	OneOff        bool `protobuf:"varint,2000,opt,name=one_off,json=oneOff,proto3" json:"one_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1066,6 +1069,13 @@ func (x *VMSpec) GetStartAfter() []*Dependency {
 		return x.StartAfter
 	}
 	return nil
+}
+
+func (x *VMSpec) GetOneOff() bool {
+	if x != nil {
+		return x.OneOff
+	}
+	return false
 }
 
 type isVMSpec_Source interface {
@@ -4569,7 +4579,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x96\x0e\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb0\x0e\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4619,7 +4629,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x12)\n" +
 	"\rbackup_system\x18\xf9\x05 \x01(\bH\x01R\fbackupSystem\x88\x01\x01\x128\n" +
 	"\vstart_after\x18\x82\x06 \x03(\v2\x16.blixard.v1.DependencyR\n" +
-	"startAfter\x1a:\n" +
+	"startAfter\x12\x18\n" +
+	"\aone_off\x18\xd0\x0f \x01(\bR\x06oneOff\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +

@@ -114,7 +114,7 @@ func (p *plan) adaptDuplicate(vm *plannedVM) error {
 		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, p.adviseOnInseparable(original))
 	}
 
-	vm.starts = p.req.Isolated && (p.kind == kindVM || shouldRun(original))
+	vm.starts = p.req.Isolated && (p.kind == kindVM || resumes(original))
 	p.dropShares(vm, func(_ string, share *blixardv1.Share) bool { return !bootspec.SharesStore(share) })
 	p.noteDropped(vm)
 

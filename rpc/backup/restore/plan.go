@@ -372,6 +372,9 @@ func (p *plan) addOtherMount(saved *logv1.ClusterVolume, isReadOnly bool) error 
 // shouldRun reports whether a VM, which may be nil, is started and has not finished.
 func shouldRun(vm *logv1.VM) bool { return vm.GetRun() && !record.HasFinished(vm) }
 
+// resumes reports whether a saved VM starts when it is restored. A one-off has done its work since the backup, or a part of it.
+func resumes(saved *logv1.VM) bool { return shouldRun(saved) && !saved.Spec.GetOneOff() }
+
 // public returns the plan for the caller.
 func (p *plan) public() *blixardv1.RestorePlan {
 	out := &blixardv1.RestorePlan{Kind: p.kind, Notes: p.notes}

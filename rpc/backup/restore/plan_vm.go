@@ -143,7 +143,7 @@ func (vm *plannedVM) keepPresentCopies() {
 // adaptInPlace prepares a VM that keeps its name.
 func (p *plan) adaptInPlace(vm *plannedVM) error {
 	vm.present = p.presentVM(vm.op.Name)
-	vm.starts = shouldRun(vm.saved.Vm)
+	vm.starts = resumes(vm.saved.Vm)
 	if vm.present != nil {
 		if err := checkSameProject("VM "+vm.op.Name, vm.present, vm.saved.Vm); err != nil {
 			return err

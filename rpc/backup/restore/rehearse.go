@@ -72,12 +72,16 @@ func (p *plan) checkHostsConfirm() error {
 	return nil
 }
 
-// checkMayStop refuses to stop a VM that would be deleted then.
+// checkMayStop refuses to stop a VM that would be deleted then, or would repeat its work.
 func checkMayStop(vms []*logv1.VM) error {
 	for _, vm := range vms {
 		if vm.Spec.DeleteAfterEnd {
 			return apierr.FailedPrecondition("the restore must stop the VM "+vm.Name+", which --rm would then delete",
 				"run 'blixard stop "+vm.Name+"' first, or restore beside it under another name")
+		}
+		if vm.Spec.OneOff {
+			return apierr.FailedPrecondition("the restore must stop the one-off "+vm.Name+", which would then run again",
+				"let it end or run 'blixard stop "+vm.Name+"' first, or restore beside it under another name")
 		}
 	}
 	return nil

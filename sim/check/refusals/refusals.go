@@ -171,6 +171,9 @@ func (p *prediction) anyOp() {
 	// Simulated users name only existing fields. After a rename, their updates would otherwise stop unnoticed.
 	p.must(text.MaskUnknown, false)
 
+	_, neededVersion := logv1.FindNewerField(cmd, max(p.Meta().GetSettings().GetClusterVersion(), 1))
+	p.must(text.FieldNeedsClusterVersion, cmd.RequestId != "" && neededVersion != 0)
+
 	p.must(text.SessionEnded, p.hasEnded(cmd.Session) || p.hasEnded(cmd.IfSession))
 
 	// Conditions are predicted only for VMs.

@@ -349,6 +349,9 @@ func outcomeText(vm *blixardv1.LossVM) string {
 	case blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS, blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS_EMPTY:
 		return "run elsewhere after about " + delayText(vm) + " and a boot"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_WAITS:
+		if vm.Reason == string(rehearse.OneOff) {
+			return "end"
+		}
 		return "be down until " + vm.Node + " returns"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_NO_HOST:
 		return "find no host"

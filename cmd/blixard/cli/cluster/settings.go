@@ -166,7 +166,7 @@ func (c *settingsGetCmd) Run(cli *cmdclient.Client) error {
 
 type settingsUpdateCmd struct {
 	SettingsFlags
-	ClusterVersion uint32 `placeholder:"2" help:"Raise the cluster version after an upgrade, so that no node can return to an older Blixard."`
+	ClusterVersion uint32 `placeholder:"2" help:"Finish an upgrade: enable what needs this cluster version. No node can return to an older Blixard afterwards."`
 }
 
 func (c *settingsUpdateCmd) Run(cli *cmdclient.Client) error {

@@ -78,10 +78,15 @@ func (f *SpecFlags) apply(d *draft.VM) error {
 		f.applyHealth,
 		f.setFields, // last, because --set overrides the other flags
 	}
+
+	wasOneOff := d.Spec.OneOff
 	for _, step := range steps {
 		if err := step(d); err != nil {
 			return err
 		}
+	}
+	if wasOneOff && f.describesService(d.Spec) {
+		d.Spec.OneOff = false
 	}
 	return nil
 }

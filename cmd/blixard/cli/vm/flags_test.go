@@ -101,6 +101,29 @@ func TestFlagsChangeSpec(t *testing.T) {
 	}
 }
 
+func TestOneOffEndsWithFlagsOfAService(t *testing.T) {
+	for flags, wantsOneOff := range map[string]bool{
+		"-m 1g":                       true,
+		"--rm":                        true,
+		"--restart no":                true,
+		"-p none":                     true,
+		"--restart always":            false,
+		"--restart on-failure:3":      false,
+		"--set restart_policy=always": false,
+		"--copies 2":                  false,
+		"--on-host-loss wait":         false,
+		"-p 8080:80":                  false,
+		"--domain shop.example.com":   false,
+	} {
+		t.Run(flags, func(t *testing.T) {
+			d, err := updated(t, "image: nginx, restart_policy: never, one_off: true", flags)
+			if err != nil || d.Spec.OneOff != wantsOneOff {
+				t.Errorf("one_off is %t, want %t; error %v", d.Spec.OneOff, wantsOneOff, err)
+			}
+		})
+	}
+}
+
 func TestMistakesNameTheirFlag(t *testing.T) {
 	for _, flag := range []string{
 		"--device gpu=0", "--device /dev/null", "--share /srv", "--share www=srv", "--share =/srv", "--share www",

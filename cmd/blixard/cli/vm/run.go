@@ -40,7 +40,7 @@ type RunCmd struct {
 
 	SpecFlags
 
-	// Base replaces the image, the command and the defaults, or is nil. The flags change it.
+	// Base is a one-off that replaces the image, the command and the defaults, or is nil. The flags change it.
 	Base *draft.VM `kong:"-"`
 }
 
@@ -55,7 +55,7 @@ func (*RunCmd) Help() string {
   blixard run -d --name web -p 8080:80 nginx
   blixard run --rm -v data:/data debian:12 ls /data
 
-` + dockerDefaults + "\n\n" +
+` + dockerDefaults + " " + oneOffDefault + "\n\n" +
 		"The exit code is the program's, 125 for an error of Blixard, 126 if the program cannot be executed, or 127 if it does not exist."
 }
 
@@ -158,6 +158,9 @@ func (c *RunCmd) prepareAndCreate(open cmdclient.Opener, stopped bool) (*cmdclie
 	}
 	cli.Quiet = c.Quiet
 
+	if err := c.dropUnsupportedOneOff(cli, d); err != nil {
+		return nil, nil, err
+	}
 	if err := c.complete(cli, d, realChange); err != nil {
 		return nil, nil, err
 	}
@@ -206,7 +209,9 @@ func (c *RunCmd) draftVM() (*draft.VM, error) {
 	}
 
 	if c.Base != nil {
-		return c.Base, c.apply(c.Base)
+		err := c.apply(c.Base)
+		c.Base.Spec.OneOff = true // also with ports
+		return c.Base, err
 	}
 
 	image := &blixardv1.ContainerImage{KeepInput: c.Detach && c.Interactive}
@@ -215,6 +220,7 @@ func (c *RunCmd) draftVM() (*draft.VM, error) {
 	d := draft.New(cmp.Or(c.Name, randomName()))
 	d.Spec.Source = &blixardv1.VMSpec_Image{Image: image}
 	d.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	d.Spec.OneOff = true
 	d.Spec.StopGrace = durationpb.New(10 * time.Second)
 
 	if err := c.apply(d); err != nil {
@@ -237,6 +243,8 @@ func showDetached(cli *cmdclient.Client, vm *blixardv1.VM) error {
 	spec := vm.GetEffectiveSpec()
 	host := strings.TrimSpace("the host " + vm.GetStatus().GetNode())
 	switch {
+	case spec.GetOneOff():
+		fmt.Fprintf(cli.Err, "If %s fails or reboots, %s ends, and does not start again by itself (see --restart).\n", host, name)
 	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		fmt.Fprintf(cli.Err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)
 	case vmview.HasCopies(vm):

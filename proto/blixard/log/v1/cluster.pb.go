@@ -123,7 +123,7 @@ type Settings struct {
 	VcpuOvercommitMilli uint32 `protobuf:"varint,6,opt,name=vcpu_overcommit_milli,json=vcpuOvercommitMilli,proto3" json:"vcpu_overcommit_milli,omitempty"`
 	// How long a request id is remembered, milliseconds of logged time.
 	DedupeWindowMs uint32 `protobuf:"varint,7,opt,name=dedupe_window_ms,json=dedupeWindowMs,proto3" json:"dedupe_window_ms,omitempty"`
-	// The cluster version, which limits the formats in the state. It rises when a request needs a newer one that every member
+	// The cluster version, which limits the formats in the state. It rises when an admin sets a newer one that every member
 	// supports, and never falls.
 	ClusterVersion uint32 `protobuf:"varint,8,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	// MiB of volumes and writable layers that may be placed on one MiB, in thousandths;

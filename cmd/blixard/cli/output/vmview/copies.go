@@ -262,6 +262,8 @@ func HostLossNote(vm *blixardv1.VM) string {
 	others := strings.Join(status.GetCopyNodes(), " or ")
 
 	switch {
+	case vm.GetEffectiveSpec().GetOneOff():
+		return start + "ends, because it is a one-off"
 	case status.GetSurvivesHostLoss():
 		return start + "starts on " + others + " with all its data"
 	case lacksSystemElsewhere(vm):

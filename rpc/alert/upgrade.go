@@ -1,0 +1,42 @@
+package alert
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// waitingRepairs has the repaired defaults that stay as they were until the cluster has their version.
+var waitingRepairs = []struct {
+	version uint32
+	what    string
+}{
+	{vmspec.OneOffClusterVersion, "new commands of 'run' and 'compose run' are not repeated after a reboot or a failover"},
+}
+
+// ofUpgrade returns an alert if all members support a higher cluster version, for which repairs wait.
+func ofUpgrade(view *cluster.State) []*blixardv1.Alert {
+	version := view.Settings().GetClusterVersion()
+	var waiting []string
+	for _, repair := range waitingRepairs {
+		if version < repair.version {
+			waiting = append(waiting, repair.what)
+		}
+	}
+
+	hasCluster := version != 0
+	if !hasCluster || len(waiting) == 0 || view.MemberBelow(cluster.MaxClusterVersion) != nil {
+		return nil
+	}
+	return []*blixardv1.Alert{{
+		Type:    upgradeUnfinished,
+		Subject: "cluster",
+		Message: fmt.Sprintf("all nodes are upgraded, but these repairs wait for cluster version %d: %s",
+			cluster.MaxClusterVersion, strings.Join(waiting, "; ")),
+		Advice: fmt.Sprintf("run 'blixard cluster settings update --cluster-version %d'; no node can return to the older Blixard afterwards",
+			cluster.MaxClusterVersion),
+	}}
+}

@@ -37,7 +37,7 @@ func Program(t testing.TB, name string) string {
 	SkipIfQuick(t, name)
 	path, err := exec.LookPath(name)
 	if err != nil {
-		t.Skipf("%s is not installed: scripts/test installs it", name)
+		t.Skipf("%s is not installed: scripts/test --all installs it", name)
 	}
 	return path
 }

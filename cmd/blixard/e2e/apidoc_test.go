@@ -13,7 +13,7 @@ func TestCommandsInAPIDocument(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"bash", "curl", "jq"} {
 		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("%s is not installed, which scripts/test does", program)
+			t.Skipf("%s is not installed, which scripts/test --all does", program)
 		}
 	}
 	text, err := os.ReadFile("../../../docs/spec/api.md")

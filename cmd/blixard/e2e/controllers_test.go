@@ -68,7 +68,7 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 		if x.directory == "." {
 			x.directory = bin
 		} else if _, err := exec.LookPath(x.command[0]); err != nil {
-			t.Logf("%s is not installed, which scripts/test does", x.command[0])
+			t.Logf("%s is not installed, which scripts/test --all does", x.command[0])
 			continue
 		}
 		cmd := exec.CommandContext(t.Context(), x.command[0], append(x.command[1:], servers, x.app, fmt.Sprint(count))...)

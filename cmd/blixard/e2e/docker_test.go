@@ -17,7 +17,7 @@ import (
 
 // The files in testdata/docker are shell sessions with Docker's answers:
 //
-//	== NAME [quick] [alone]    begins a case; scripts/test runs the quick ones, and no other case runs beside an alone one
+//	== NAME [quick] [alone]    begins a case; scripts/test --all runs the quick ones, and no other case runs beside an alone one
 //	$ COMMAND                  a line of bash, in which docker is Docker or Blixard
 //	OUTPUT                     its standard output; error messages are not compared
 //	[exit 3]                   its exit code, unless that is 0

@@ -196,7 +196,7 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket())
 	gate.install(c)
 	c.Must("node", "cordon", "n1")
-	c.Must("run", "-d", "--name", "db", image, "sh", "-c", "while sleep 1; do date >>/srv/log && sync /srv/log || exit; done")
+	c.Must("run", "-d", "--name", "db", "--on-host-loss", "wait", image, "sh", "-c", "while sleep 1; do date >>/srv/log && sync /srv/log || exit; done")
 	c.Must("node", "uncordon", "n1")
 	c.enableBackups()
 	c.Must("exec", "db", "sh", "-c", "for i in $(seq 40); do cat /bin/bash; done | tee /srv/data >/var/mail/data") // more than the buffers on the way

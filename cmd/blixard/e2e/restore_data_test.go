@@ -70,7 +70,7 @@ func TestVMIsRestoredInAnotherCluster(t *testing.T) {
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/var/mail/": {}}}))
 	c := upForImages(t, 1)
 	c.Must("network", "create", "shop")
-	c.Must("run", "-d", "--name", "db", "--network", "shop", "-v", "dbdata:/srv", image)
+	c.Must("run", "-d", "--name", "db", "--restart", "always", "--network", "shop", "-v", "dbdata:/srv", image)
 	c.Must("exec", "db", "sh", "-c", "echo content >/srv/file")
 	_, sheet := c.enableBackups()
 	c.Must("stop", "db")

@@ -205,7 +205,7 @@ func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
 	dir := t.TempDir()
 	putFile(t, dir+"/page", "page\n")
 	orPanic(0, errors.Join(os.Link(dir+"/page", dir+"/copy"), os.Symlink("page", dir+"/link")))
-	c.Must("run", "-d", "--name", "a", "--init", "-m", "64m", "-v", dir+":/srv:ro", "-v", dir+"/page:/etc/page:ro", image, "sleep", "10000")
+	c.Must("run", "-d", "--name", "a", "--restart", "always", "--init", "-m", "64m", "-v", dir+":/srv:ro", "-v", dir+"/page:/etc/page:ro", image, "sleep", "10000")
 	want := ""
 	check := func(vm string) { // reads from the disks, and loads a module unless an earlier check has
 		t.Helper()

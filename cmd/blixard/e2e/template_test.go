@@ -162,7 +162,7 @@ func TestStartFromTemplateSurvivesFaults(t *testing.T) {
 	registry := startRegistry(t)
 	c := upForImages(t, 1, ownTemplates)
 	n := c.Node(1)
-	c.runIdle("a", registry.Image("debian:12"), "-m", "128m")
+	c.runIdle("a", registry.Image("debian:12"), "-m", "128m", "--on-host-loss", "wait") // a one-off would not return after the SIGTERM
 	c.restartFromTemplate("a")
 	start := func(fault func()) {
 		t.Helper()

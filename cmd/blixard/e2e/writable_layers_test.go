@@ -46,7 +46,7 @@ func TestWritableLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", WorkingDir: "/tmp", Env: []string{"MODE=fast"}, Volumes: map[string]struct{}{"/var/mail/": {}}}))
 	c := upForImages(t, 2)
-	c.Must("run", "-d", "--name", "db", image)
+	c.Must("run", "-d", "--name", "db", "--restart", "always", image)
 	c.expectOutput(`^mail /tmp fast\n/dev/vd`, "exec", "db", "sh", "-c", "echo $(id -un) $PWD $MODE; grep /var/mail /proc/mounts")
 	want := ""
 	checkAndAppend := func(vm, step string) {
@@ -96,8 +96,8 @@ func TestWritableLayerAfterHostLoss(t *testing.T) {
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 3)
 	c.Must("node", "cordon", "n1", "n2")
-	c.Must("run", "-d", "--name", "stays", image)
-	c.Must("run", "-d", "--name", "leaves", "--rm", image)
+	c.Must("run", "-d", "--name", "stays", "--restart", "always", image)
+	c.Must("run", "-d", "--name", "leaves", "--rm", "--copies", "1", image) // without --copies, it would be a one-off
 	c.Must("node", "uncordon", "n1", "n2")
 	for _, vm := range []string{"stays", "leaves"} {
 		c.Must("exec", vm, "sh", "-c", "touch /srv/file; sync")

@@ -64,7 +64,7 @@ func serviceNotes(g *rollout.Group) (notes []string) {
 		notes = append(notes, g.Name+" gets a new writable layer: only the files in its volumes stay.")
 	}
 	for _, c := range g.VMs {
-		if c.Create && g.Pod == nil && !strings.HasPrefix(c.Name, g.Name) {
+		if c.Creates() && g.Pod == nil && !strings.HasPrefix(c.Name, g.Name) {
 			return append(notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, c.Name))
 		}
 	}
@@ -135,20 +135,20 @@ type tally struct{ created, deleted, restarted, changed, moved, waiting, kept []
 func tallyOf(g *rollout.Group) (t tally) {
 	for _, c := range g.VMs {
 		switch {
-		case c.Create && c.Delete:
+		case c.Creates() && c.Deletes():
 			continue
-		case c.Create:
+		case c.Creates():
 			t.created = append(t.created, c)
-		case c.Delete:
+		case c.Deletes():
 			t.deleted = append(t.deleted, c)
 		default:
 			t.kept = append(t.kept, c)
 		}
 
-		if c.Restart {
+		if c.Restarts() {
 			t.restarted = append(t.restarted, c)
 		}
-		if c.Restart || c.Update || c.Amends() {
+		if c.Restarts() || c.Updates() || c.Amends() {
 			t.changed = append(t.changed, c)
 		}
 		if c.Move != nil {
@@ -339,7 +339,7 @@ func describeRestartsOrSwitches(g *rollout.Group, t tally) string {
 	var rebooted []string
 	why := ""
 	for _, c := range t.restarted {
-		if !c.Switch {
+		if c.Action != rollout.Switch {
 			rebooted = append(rebooted, c.Name)
 		}
 		if c.WhyReboot != "" {
@@ -372,7 +372,7 @@ func describeRestarts(g *rollout.Group, t tally) string {
 	switch count := len(t.restarted); {
 	case count == 0:
 		return "no restart"
-	case g.Pod != nil && t.restarted[0].VM().Restart:
+	case g.Pod != nil && t.restarted[0].VM().Restarts():
 		return "restart with its pod"
 	case count == 1 && len(t.kept) > 1:
 		return "restart " + t.restarted[0].Name
@@ -402,7 +402,7 @@ func diffVMs(g *rollout.Group, vms []*rollout.Change) (list []string) {
 // diffVM returns the differences between what a VM runs and its new spec.
 func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	old := c.Before.Spec
-	onlyRestarts := c.Restart && !c.Update
+	onlyRestarts := c.Restarts() && !c.Updates()
 	if onlyRestarts && c.Running != nil {
 		old = c.Running.Spec
 	}
@@ -415,7 +415,7 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	newImage := c.Spec.GetImage().GetReference()
 	if oldImage != newImage {
 		list = append(list, arrow(oldImage, newImage))
-	} else if c.NewImage {
+	} else if c.Diff == rollout.NewImage {
 		list = append(list, "another image for "+cmp.Or(newImage, "a container"))
 	}
 	list = append(list, diffFields(withDefaultsShown(old, c), c.Spec)...)
@@ -431,13 +431,13 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	switch {
 	case len(list) > 0:
 		return slices.Compact(list)
-	case c.Down && !c.Update:
+	case c.Down && !c.Updates():
 		return []string{"has failed"}
 	case c.Recreates():
 		return []string{"recreated"}
-	case c.HasEnded() && !c.Update:
+	case c.HasEnded() && !c.Updates():
 		return []string{"has ended"}
-	case g.Pod != nil && !c.Update:
+	case g.Pod != nil && !c.Updates():
 		return nil
 	}
 	return []string{"configuration"}

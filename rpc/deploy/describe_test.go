@@ -38,7 +38,7 @@ func TestPlanShowsANewSystemBesideOtherChanges(t *testing.T) {
 		"configuration":               spec(1, "new", 1),
 		"vcpus 1 → 2":                 spec(1, "new", 2),
 	} {
-		change := &rollout.Change{Before: before, Spec: next, Update: true}
+		change := &rollout.Change{Before: before, Spec: next, Diff: rollout.NewSpec}
 		if got := strings.Join(diffVM(&rollout.Group{Service: &rollout.Service{}}, change), ", "); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
@@ -52,7 +52,7 @@ func TestPlanShowsTheChangesOfEachReplica(t *testing.T) {
 	}
 	group := &rollout.Group{Service: &rollout.Service{}}
 	for _, image := range []string{"web:2", "web:1", "web:2"} {
-		group.VMs = append(group.VMs, &rollout.Change{Before: &blixardv1.VM{Spec: spec(image, 1)}, Spec: spec("web:2", 2), Update: true})
+		group.VMs = append(group.VMs, &rollout.Change{Before: &blixardv1.VM{Spec: spec(image, 1)}, Spec: spec("web:2", 2), Diff: rollout.NewSpec})
 	}
 
 	got, _ := describeChanged(&rollout.Plan{}, group, tally{changed: group.VMs})

@@ -15,8 +15,8 @@ func TestDigestIgnoresOnlyHostsAndFreePorts(t *testing.T) {
 
 	// The plan changes the port of one replica, and adds a second one.
 	digest := func(edit func(updated, added *rollout.Change)) string {
-		updated := &rollout.Change{Update: true, Before: &blixardv1.VM{Spec: withPort(80)}, Spec: withPort(40001)}
-		added := &rollout.Change{Create: true, Spec: withPort(40001), Outcome: &blixardv1.VMOutcome{Node: "n1"}}
+		updated := &rollout.Change{Diff: rollout.NewSpec, Before: &blixardv1.VM{Spec: withPort(80)}, Spec: withPort(40001)}
+		added := &rollout.Change{Action: rollout.Create, Spec: withPort(40001), Outcome: &blixardv1.VMOutcome{Node: "n1"}}
 		edit(updated, added)
 		return digestOfService(&rollout.Plan{}, &rollout.Group{Service: &rollout.Service{}, VMs: []*rollout.Change{updated, added}})
 	}
@@ -30,7 +30,7 @@ func TestDigestIgnoresOnlyHostsAndFreePorts(t *testing.T) {
 		{"another host", func(_, added *rollout.Change) { added.Outcome.Node = "n2" }, true},
 		{"another free port", func(updated, _ *rollout.Change) { updated.Spec = withPort(40002) }, true},
 		{"another old port", func(updated, _ *rollout.Change) { updated.Before.Spec = withPort(81) }, false},
-		{"a restart", func(updated, _ *rollout.Change) { updated.Restart = true }, false},
+		{"a restart", func(updated, _ *rollout.Change) { updated.Action = rollout.Restart }, false},
 		{"new labels", func(updated, _ *rollout.Change) { updated.Retag = true }, false},
 		{"no host", func(_, added *rollout.Change) { added.Outcome = &blixardv1.VMOutcome{NoHostReason: "full"} }, false},
 	} {

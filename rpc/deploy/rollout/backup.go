@@ -22,7 +22,7 @@ func (p *Plan) planBackups() error {
 	}
 
 	for _, c := range p.Changes() {
-		isChanged := c.Update || c.startsProgram() || c.Delete
+		isChanged := c.Updates() || c.startsProgram() || c.Deletes()
 		if !isChanged || isDeleted(c.Before) || c.record.OneOff {
 			continue
 		}
@@ -57,7 +57,7 @@ func (p *Plan) planBackupOf(c *Change) error {
 			addOnce(&p.BackupVolumes, "%s", volume.Name)
 		}
 	}
-	if c.Create {
+	if c.Creates() {
 		return nil
 	}
 

@@ -30,7 +30,7 @@ func TestDeployReturnsToTheCopiesThatARestoreHasLowered(t *testing.T) {
 			db.Spec.Copies = test.inFile
 			p, _ := NewPlan(shop(db), &c.Cluster, Options{CopyCount: test.flag})
 			change := p.Changes()[0]
-			if change.Update || change.Amends() {
+			if change.Updates() || change.Amends() {
 				annotations = p.acceptance(change, "").Annotations
 			}
 

@@ -38,13 +38,13 @@ func (p *Plan) planDependencies() error {
 // broken VMs of an earlier deploy, then in new VMs, and only then in restarts.
 func (g *Group) rank() int {
 	isBroken := g.has(func(c *Change) bool { return c.Pending && c.Down })
-	isUpdated := g.has(func(c *Change) bool { return c.Update })
+	isUpdated := g.has((*Change).Updates)
 	switch {
 	case isBroken && isUpdated:
 		return 0
 	case isBroken:
 		return 1
-	case !g.has((*Change).restarts):
+	case !g.has((*Change).Restarts):
 		return 2
 	}
 	return 3
@@ -80,8 +80,8 @@ func (p *Plan) applyDependencies(g *Group) error {
 
 	if hasRestartingDependency {
 		for _, c := range g.VMs {
-			if shouldRun(c.Before) && !c.Delete {
-				c.Restart = true
+			if shouldRun(c.Before) && !c.Deletes() {
+				c.requireRestart()
 			}
 		}
 	}
@@ -91,7 +91,7 @@ func (p *Plan) applyDependencies(g *Group) error {
 // restartsDependents reports whether this deploy restarts the VM, or an unfinished one has updated it.
 func (c *Change) restartsDependents() bool {
 	hasPendingUpdate := c.Pending && c.record.From != 0
-	return c.Restart || hasPendingUpdate
+	return c.Restarts() || hasPendingUpdate
 }
 
 func (g *Group) has(f func(*Change) bool) bool { return slices.ContainsFunc(g.VMs, f) }
@@ -156,7 +156,7 @@ func (p *Plan) startAfter(dependencies []Dependency) (list []*blixardv1.Dependen
 			continue
 		}
 
-		if kept := reject(other.VMs, (*Change).deletes); len(kept) > 0 && !other.Removed {
+		if kept := reject(other.VMs, (*Change).Deletes); len(kept) > 0 && !other.Removed {
 			list = append(list, dependency.on(cmp.Or(kept[0].Spec.Service, kept[0].Name)))
 		}
 	}

@@ -9,7 +9,7 @@ func (p *Plan) checkDomainMoves() error {
 	for _, service := range p.Services() {
 		for _, c := range service.VMs {
 			for _, domain := range vmspec.DomainNames(c.Before.GetSpec()) {
-				if !c.Delete {
+				if !c.Deletes() {
 					owners[domain] = service.Name
 				}
 			}

@@ -17,7 +17,7 @@ func (c *Change) NeedsSource() bool {
 	if c.Spec.GetFlake() == nil || c.keepsSpec() {
 		return false
 	}
-	return c.Build || LacksSystem(c.Before)
+	return c.Diff == NewSystem || LacksSystem(c.Before)
 }
 
 // LacksSystem reports whether no host is known to have the newest system of a flake's VM.
@@ -61,7 +61,7 @@ func (p *Plan) checkSameFlake() error {
 		}
 
 		owner := RecordOf(c.Before.Annotations).Owner
-		isHarmless := !c.Delete && old.StorePath == c.Spec.GetFlake().GetStorePath()
+		isHarmless := !c.Deletes() && old.StorePath == c.Spec.GetFlake().GetStorePath()
 		if isHarmless || owner.mayHaveSourceOf(p.Options.Owner) {
 			continue
 		}

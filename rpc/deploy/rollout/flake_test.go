@@ -36,8 +36,8 @@ func TestOriginOfFlakeMattersOnlyWithoutItsSystem(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if change := plan.Changes()[0]; change.NeedsSource() != c.needsSource || change.Update != c.updates {
-				t.Errorf("needs its source: %t, is updated: %t", change.NeedsSource(), change.Update)
+			if change := plan.Changes()[0]; change.NeedsSource() != c.needsSource || change.Updates() != c.updates {
+				t.Errorf("needs its source: %t, is updated: %t", change.NeedsSource(), change.Updates())
 			}
 		})
 	}

@@ -24,7 +24,7 @@ func (p *Plan) warnOfHostAccess() {
 	for _, g := range p.Services() {
 		for _, c := range g.VMs {
 			// A temporary replica has the spec of the others, and a one-off container has that of Plan.OneOff.
-			if !c.Delete && !c.record.OneOff {
+			if !c.Deletes() && !c.record.OneOff {
 				p.warnOfNewAccess(g.Name, c.earlier().GetSpec(), c.Spec)
 			}
 		}

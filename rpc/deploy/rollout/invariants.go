@@ -38,7 +38,7 @@ func (r *Rollout) findViolation(t task) string {
 
 // restartViolation asserts invariant 1, and adds the VM of the task to r.restarting if the task may stop it.
 func (r *Rollout) restartViolation(t task) string {
-	isReplicaInBatch := t.Restart && !t.wakes && !t.group.unit().IsPod()
+	isReplicaInBatch := t.Restarts() && !r.plan.wakes(t.Change) && !t.group.unit().IsPod()
 	onlyBuilds := t.verb == submit && t.isStaged()
 	if !isReplicaInBatch || onlyBuilds || r.Failure != nil {
 		return ""
@@ -72,7 +72,7 @@ func (r *Rollout) commitViolation() string {
 	}
 
 	for _, c := range r.plan.Changes() {
-		needsChecks := c.isInRelease() && !c.Delete && !c.group.IsPod()
+		needsChecks := c.isInRelease() && !c.Deletes() && !c.group.IsPod()
 		if needsChecks && r.awaitsChecks(c) {
 			return fmt.Sprintf("the deploy would be accepted before %s has passed its checks", c.Name)
 		}
@@ -119,7 +119,7 @@ func (r *Rollout) siblingViolation(c *Change, read []*Change) string {
 
 	for _, other := range c.group.VMs {
 		seen := r.vms[other].seen
-		stays := seen != nil && !isDeleted(seen) && !other.Delete
+		stays := seen != nil && !isDeleted(seen) && !other.Deletes()
 		if other == c || !stays {
 			continue
 		}

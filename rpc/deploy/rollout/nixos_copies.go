@@ -21,7 +21,7 @@ const preStartRisk = "it may write other files in microvm.preStart, which a copy
 // defaultNixOSCopies gives a VM the standard number of copies if it is new, or notes why it gets only one.
 func (p *Plan) defaultNixOSCopies(c *Change, standard uint32) {
 	// With its own default, the cluster chooses the number when it creates the VM.
-	if !vmspec.NixBuilt(c.Spec) || !c.Create || p.cluster.DefaultCopyCount > 1 {
+	if !vmspec.NixBuilt(c.Spec) || !c.Creates() || p.cluster.DefaultCopyCount > 1 {
 		return
 	}
 
@@ -31,7 +31,7 @@ func (p *Plan) defaultNixOSCopies(c *Change, standard uint32) {
 	}
 	if p.Options.RejectedCopies[c.group.Name] == "" {
 		c.Spec.Copies = standard
-		c.hasDefaultCopies = true
+		p.withDefaultCopies = append(p.withDefaultCopies, c)
 	}
 }
 
@@ -66,7 +66,7 @@ func (c *Change) mayHavePreStart() bool {
 // notePreStartBesideCopies warns of a preStart in a deployed VM that keeps copies for which its source doesn't ask.
 func (p *Plan) notePreStartBesideCopies(c *Change) {
 	isAskedFor := c.group.Spec.Copies != 0 || p.Options.CopyCount != 0
-	if !c.Create && !isAskedFor && c.copyCount() > 1 && c.mayHavePreStart() {
+	if !c.Creates() && !isAskedFor && c.copyCount() > 1 && c.mayHavePreStart() {
 		addOnce(&p.Notes, "%s keeps its copies, but %s.", c.group.Name, preStartRisk)
 	}
 }
@@ -74,7 +74,7 @@ func (p *Plan) notePreStartBesideCopies(c *Change) {
 // judgeDefaultCopies sets Plan.RejectedCopies from the outcomes of the VMs and the forecasts of a rehearsal.
 func (p *Plan) judgeDefaultCopies(forecasts []*blixardv1.HostLossForecast) {
 	p.RejectedCopies = map[string]string{}
-	withDefault := filter(p.Changes(), func(c *Change) bool { return c.hasDefaultCopies })
+	withDefault := filter(p.Changes(), func(c *Change) bool { return slices.Contains(p.withDefaultCopies, c) })
 	for _, c := range withDefault {
 		// The forecast counts each copy of a new VM as in sync, unless no host can take it.
 		forecast := find(forecasts, func(f *blixardv1.HostLossForecast) bool { return f.Vm == c.Name })

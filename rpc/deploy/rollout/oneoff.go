@@ -135,8 +135,9 @@ func (p *Plan) planOneOffContainer(g *Group) error {
 	c := g.VMs[0]
 	c.Spec = g.Spec
 	c.record.OneOff = true
-	c.staysStopped = c.Create
-	if !c.Create {
+	if c.Creates() {
+		c.Action = CreateStopped
+	} else {
 		c.Spec = WithSettings(c.Spec, c.Before.Spec)
 		p.compare(c)
 	}

@@ -81,7 +81,7 @@ func (s *schedule) add(vms []*Change, verbs ...verb) {
 // awaitContainers appends a wait for each container that the deploy answers for. A deleted one returns in a recovery.
 func (s *schedule) awaitContainers(containers []*Change, await verb) {
 	for _, c := range containers {
-		isAffected := c.isInRelease() || c.Down || c.Delete
+		isAffected := c.isInRelease() || c.Down || c.Deletes()
 		if isAffected && !c.isLeftDown() {
 			s.tasks = append(s.tasks, task{verb: await, Change: c, isPrerequisite: c.holdsBackOthers()})
 		}
@@ -111,7 +111,7 @@ func (s *schedule) addOne(c *Change, verbs ...verb) {
 // submitAfterMoves appends the submissions of some VMs. A drain may have begun to move one of them since the plan,
 // and the cluster refuses a new spec during a move.
 func (s *schedule) submitAfterMoves(vms ...*Change) {
-	getsOtherSpec := func(c *Change) bool { return !c.Create && (c.Update || c.Adjust) }
+	getsOtherSpec := func(c *Change) bool { return c.Diff != SameSpec }
 	s.add(filter(vms, getsOtherSpec), awaitSettled)
 	s.add(vms, submit)
 }
@@ -132,7 +132,7 @@ func (s *schedule) awaitStarting() {
 // Ports and networks change at once, so a VM with other ones gets its spec when its turn comes. So does a VM with other
 // disks or secrets, because either the update or its reversal requires a restart.
 func (c *Change) isStaged() bool {
-	if !isNix(c.Spec) || !c.Update || c.target != 0 {
+	if !isNix(c.Spec) || !c.Updates() || c.target != 0 {
 		return false
 	}
 	if takesAway(c.Before.Spec, c.Spec) || takesAway(c.Spec, c.Before.Spec) {
@@ -169,15 +169,15 @@ func (p *Plan) tasks() []task {
 
 	// A VM may have failed since its own check, for example because of the new version of a later one.
 	if released := filter(all, (*Change).isInRelease); len(released) > 1 {
-		mayBeGone := func(c *Change) bool { return c.Delete || c.group.Job || c.Spec.GetDeleteAfterEnd() }
+		mayBeGone := func(c *Change) bool { return c.Deletes() || c.group.Job || c.Spec.GetDeleteAfterEnd() }
 		s.add(reject(released, mayBeGone), awaitUp)
 	}
 
 	s.tasks = append(s.tasks, task{verb: commit})
 	for _, g := range slices.Backward(groups) {
-		s.add(reject(filter(g.VMs, (*Change).deletes), s.isReplaced), remove, awaitGone)
+		s.add(reject(filter(g.VMs, (*Change).Deletes), s.isReplaced), remove, awaitGone)
 	}
-	p.scheduleCompletion(s, reject(all, (*Change).deletes))
+	p.scheduleCompletion(s, reject(all, (*Change).Deletes))
 	p.scheduleMoves(s)
 	return s.tasks
 }
@@ -188,7 +188,7 @@ func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
 
 	// The VMs of a flake share their modules. Without this check, each repetition of a failed deploy would break one more.
 	unproven := filter(all, func(c *Change) bool {
-		isUntouched := !c.Update && !c.Restart
+		isUntouched := !c.Updates() && !c.Restarts()
 		return isNix(c.Spec) && isUntouched && (c.Pending || c.Down)
 	})
 	s.add(unproven, awaitStable)
@@ -199,7 +199,7 @@ func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
 
 	// An earlier deploy may have submitted the spec with which a VM restarts now, so that build is awaited too.
 	building := filter(all, func(c *Change) bool {
-		onlyRestarts := c.Restart && !c.Update && c.Running != nil
+		onlyRestarts := c.Restarts() && !c.Updates() && c.Running != nil
 		return c.isStaged() || (isNix(c.Spec) && onlyRestarts)
 	})
 	s.add(filter(all, (*Change).isStaged), awaitSettled, submit)
@@ -258,7 +258,7 @@ func (c *Change) awaitsCopies() bool {
 func (p *Plan) scheduleMoves(s *schedule) {
 	for _, c := range p.moved {
 		if c.Move.Offline { // the other replicas serve meanwhile
-			s.add(reject(c.group.VMs, (*Change).deletes), awaitUp)
+			s.add(reject(c.group.VMs, (*Change).Deletes), awaitUp)
 		}
 		s.addOne(c, move, awaitMoved, awaitUp)
 	}
@@ -283,23 +283,24 @@ func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 
 	// Before a service loses a replica, those that stay must be up, even if they are not changed.
 	losesReplica := g.has((*Change).stops)
-	for _, c := range reject(g.VMs, (*Change).restarts) {
+	for _, c := range reject(g.VMs, (*Change).Restarts) {
 		if c.isInRelease() && !c.isStaged() {
 			s.submitAfterMoves(c)
 		}
-		mustServe := losesReplica && !c.Delete
+		mustServe := losesReplica && !c.Deletes()
 		if c.isInRelease() || mustServe {
 			s.starting = append(s.starting, c)
 		}
 	}
 
 	// Ended VMs serve no client, so they start together like new ones. One may need another to become healthy.
-	waking := filter(g.VMs, func(c *Change) bool { return c.wakes })
+	restarts := filter(g.VMs, (*Change).Restarts)
+	waking := filter(restarts, p.wakes)
 	s.submitAfterMoves(waking...)
 	s.add(waking, restart)
 	s.starting = append(s.starting, waking...)
 
-	s.addRestarts(g)
+	s.addRestarts(g, reject(restarts, p.wakes))
 }
 
 func (s *schedule) isReplaced(c *Change) bool { return slices.Contains(s.replaced, c) }
@@ -310,7 +311,7 @@ func (s *schedule) addPod(pod *Change) {
 		return
 	}
 
-	if pod.Restart {
+	if pod.Restarts() {
 		if !pod.Down { // as in addRestarts
 			s.awaitStarting()
 		}
@@ -322,12 +323,11 @@ func (s *schedule) addPod(pod *Change) {
 	s.starting = append(s.starting, pod)
 }
 
-// addRestarts restarts the replicas of a service in batches.
-func (s *schedule) addRestarts(g *Group) {
+// addRestarts restarts some replicas of a service in batches.
+func (s *schedule) addRestarts(g *Group, restarts []*Change) {
 	// Replicas that are down come first, and then those with failed units, so that the last one that works is the last to stop.
 	isDown := func(c *Change) bool { return c.Down }
 	isDegraded := func(c *Change) bool { return len(c.Before.GetStatus().GetBoot().GetFailedUnits()) > 0 }
-	restarts := filter(g.VMs, func(c *Change) bool { return c.Restart && !c.wakes })
 	restarts = slices.Concat(filter(restarts, isDegraded), reject(restarts, isDegraded))
 	restarts = slices.Concat(filter(restarts, isDown), reject(restarts, isDown))
 
@@ -354,7 +354,7 @@ func (s *schedule) addRestarts(g *Group) {
 		}
 
 		unstaged := reject(batch, (*Change).isStaged)
-		building := filter(unstaged, func(c *Change) bool { return isNix(c.Spec) && c.Update })
+		building := filter(unstaged, func(c *Change) bool { return isNix(c.Spec) && c.Updates() })
 		s.add(batch, awaitSettled)
 		s.add(unstaged, submit)
 		s.awaitBuilds(building)
@@ -374,7 +374,7 @@ func (p *Plan) scheduleDependencies(s *schedule, g *Group) {
 		if dependency.Condition == Started {
 			await = awaitStarted
 		}
-		for _, c := range reject(other.VMs, (*Change).deletes) {
+		for _, c := range reject(other.VMs, (*Change).Deletes) {
 			// A container waits without a time limit for those before it, so their failure must be found first.
 			if siblings := c.VM().Containers(); c.IsContainer() {
 				s.awaitContainers(filter(siblings[:slices.Index(siblings, c)], (*Change).holdsBackOthers), awaitUp)
@@ -414,7 +414,7 @@ func (c *Change) newImages() []string {
 	old := files(c.Before.GetSpec())
 	names := reject(files(c.Spec), func(digest string) bool { return slices.Contains(old, digest) })
 	for _, part := range append(c.Containers(), c) {
-		isNew := part.Create || part.NewImage
+		isNew := part.Creates() || part.Diff == NewImage
 		if isNew && !part.group.IsPod() {
 			for _, image := range ImagesOf(part.Spec) {
 				names = append(names, image.Reference)

@@ -12,7 +12,7 @@ import (
 func (p *Plan) reusedBy(c *Change, spec *blixardv1.VMSpec) []string {
 	isUnused := func(path string) bool {
 		isImported := slices.ContainsFunc(spec.GetFlake().GetImports(), func(i *blixardv1.ImportedPath) bool { return i.Path == path })
-		isCopied := c.Create && (isImported || c.group.TakeOver.GetDirectory() == path)
+		isCopied := c.Creates() && (isImported || c.group.TakeOver.GetDirectory() == path)
 		isVolume := slices.Contains(bootspec.DeclaredImages(spec), path) || bootspec.HasOwnDisk(spec, path) // it may replace other data
 		return !isCopied && !isVolume && !bootspec.HasPath(bootspec.DataUses(spec, nil), path)
 	}

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -48,6 +47,8 @@ type Plan struct {
 	volumes  []string                 // that the project declares or uses
 	adopted  []string                 // those of volumes that come from an import
 	secrets  map[string]string        // the version of each secret
+
+	withDefaultCopies []*Change // see defaultNixOSCopies
 }
 
 // Group is a service with its VMs or containers, or a pod with its one VM. A service that the project lacks has only a name.
@@ -67,82 +68,6 @@ type Group struct {
 	set       *serviceSet // of a pod with a selected service
 	formers   []*Change   // the replicas that the service has in superseded groups
 	isPlanned bool
-}
-
-// Change is what a deploy does with one VM, or with a container that is seen as the VM named POD/CONTAINER.
-type Change struct {
-	Name   string
-	Before *blixardv1.VM // nil for a new VM
-	Spec   *blixardv1.VMSpec
-	// Former is the VM or the container that a new one succeeds, because its service enters or leaves a pod.
-	Former *blixardv1.VM
-	// Running is the generation of the last start, or nil.
-	Running *blixardv1.VMGeneration
-
-	// A temporary replica has both Create and Delete.
-	Create, Update, Restart, Delete bool
-	// Switch means that the restart needs no reboot. Otherwise WhyReboot may have the reason of a NixOS VM, as a clause.
-	Switch    bool
-	WhyReboot string
-	// Build means that a flake has another system or source, and NewImage that a container image is another one.
-	Build, NewImage bool
-	// Retag means that labels or annotations differ.
-	Retag bool
-	// Adjust means that the spec differs only in fields that need no generation and no restart: see vmspec.SameGeneration.
-	Adjust bool
-	// Move is the move to another host that ends the deploy, or nil. [Plan.Rehearse] sets it.
-	Move *blixardv1.MigrateVMRequest
-	// Pending means that an earlier deploy has changed the VM, and has not accepted it.
-	Pending bool
-	// Down means that the VM should be up, and is not.
-	Down bool
-	// Replaces has the deleted VMs whose volumes or ports this one takes.
-	Replaces []*Change
-	// Outcome is the forecast of the cluster. [Plan.Rehearse] sets it.
-	Outcome *blixardv1.VMOutcome
-	// Ties has what keeps the VM on its host after the deploy. [Plan.Rehearse] sets it.
-	Ties []*blixardv1.HostTie
-
-	group  *Group
-	wakes  bool   // the restart is the start of an ended VM
-	record Record // to be stored
-	target uint32 // the generation for Options.Rollback
-
-	hasDefaultCopies bool // see defaultNixOSCopies
-
-	container    *blixardv1.Container // in the spec of the pod
-	staysStopped bool                 // the VM or container is created, and not started
-}
-
-// earlier returns the replica as it has run so far, in any VM, or nil.
-func (c *Change) earlier() *blixardv1.VM { return cmp.Or(c.Before, c.Former) }
-
-// keepsSpec reports whether the replica is skipped, surplus or not to be recreated. Otherwise it gets the spec of the source.
-func (c *Change) keepsSpec() bool { return c.Spec == c.Before.GetSpec() }
-func (c *Change) getsSpec() bool  { return !c.keepsSpec() }
-
-// Starts reports whether the deploy starts or restarts the VM.
-func (c *Change) Starts() bool { return c.Create || c.Restart }
-
-func (c *Change) restarts() bool { return c.Restart }
-func (c *Change) deletes() bool  { return c.Delete }
-
-// stops reports whether the deploy restarts or deletes the VM.
-func (c *Change) stops() bool { return c.Restart || c.Delete }
-
-// isInRelease reports whether the deploy starts or updates the VM, or completes an earlier deploy of it.
-func (c *Change) isInRelease() bool { return c.startsProgram() || c.Update || c.Pending }
-
-// startsProgram reports whether the deploy starts or restarts the VM or one of its containers.
-func (c *Change) startsProgram() bool {
-	return c.Starts() || slices.ContainsFunc(c.Containers(), (*Change).Starts)
-}
-
-// Amends reports whether the VM gets a change that its guest can't see. A rollback keeps such changes.
-func (c *Change) Amends() bool { return c.Retag || c.Adjust }
-
-func (c *Change) hasNewRelease() bool {
-	return c.record.Number > RecordOf(c.Before.GetAnnotations()).Number
 }
 
 // NewPlan returns the plan for a project. The arguments stay unchanged. An error is an [*Error].
@@ -195,7 +120,7 @@ func (p *Plan) HasChanges() bool {
 	if len(p.Setup) > 0 || len(p.Cleanup) > 0 || len(p.moved) > 0 {
 		return true
 	}
-	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Amends() })
+	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Deletes() || c.Amends() })
 }
 
 // MovesDataToTrash reports whether a rollout moves a volume or a persistent disk to the trash.
@@ -210,7 +135,7 @@ func (p *Plan) MovesDataToTrash() bool {
 		}
 	}
 	return slices.ContainsFunc(p.Changes(), func(c *Change) bool {
-		deletesDisks := c.Delete && !p.keepsDisks(c)
+		deletesDisks := c.Deletes() && !p.keepsDisks(c)
 		skipsTrash := c.Spec.GetDeleteAfterEnd() // the layer of 'compose run --rm'
 		return deletesDisks && !skipsTrash && hasPersistentDisk(c.Before)
 	})
@@ -359,7 +284,7 @@ func (p *Plan) planServices() error {
 		for _, c := range g.VMs {
 			if c.getsSpec() && !c.IsContainer() {
 				c.Spec.StartAfter = append(c.Spec.StartAfter, startAfter...)
-				c.Adjust = !c.Create && !c.Update && !proto.Equal(c.Before.Spec, c.Spec)
+				c.planAdjustment()
 			}
 		}
 	}
@@ -384,7 +309,9 @@ func (p *Plan) planService(g *Group) error {
 	}
 
 	for _, c := range g.VMs {
-		c.Delete = c.record.Replica > count
+		if c.record.Replica > count {
+			c.Action = Delete
+		}
 	}
 	for replica := 1; replica <= count; replica++ {
 		if _, err := p.planReplica(g, replica); err != nil {
@@ -401,7 +328,7 @@ func (p *Plan) planService(g *Group) error {
 
 // planTemporaryReplica adds the VM that serves during the restarts of a service with StartFirst.
 func (p *Plan) planTemporaryReplica(g *Group, replica int) error {
-	restarted := find(g.VMs, (*Change).restarts)
+	restarted := find(g.VMs, (*Change).Restarts)
 	if restarted == nil || !g.Update.StartFirst {
 		return nil
 	}
@@ -414,11 +341,14 @@ func (p *Plan) planTemporaryReplica(g *Group, replica int) error {
 		return nil
 	}
 
+	if surplus := findReplica(g.VMs, replica); surplus != nil {
+		surplus.Action = Keep
+	}
 	temporary, err := p.planReplica(g, replica)
 	if err != nil {
 		return err
 	}
-	temporary.Delete = true
+	temporary.Temporary = true
 	return nil
 }
 
@@ -442,14 +372,15 @@ func (p *Plan) addReplica(g *Group, replica int) (*Change, error) {
 	}
 	c := &Change{
 		Name:   name,
-		Create: true,
-		Build:  g.Spec.GetFlake() != nil,
+		Action: Create,
 		group:  g,
 		record: Record{Service: g.Name, Replica: replica},
 	}
 	if former := findReplica(g.formers, replica); former != nil {
 		c.Former = former.Before
-		c.staysStopped = isStopped(c.Former) && !p.Options.StartEnded
+	}
+	if isStopped(c.Former) && !p.Options.StartEnded {
+		c.Action = CreateStopped
 	}
 
 	g.VMs = append(g.VMs, c)
@@ -479,21 +410,25 @@ func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
 		return nil, err
 	}
 
-	c.wakes = p.Options.StartEnded && c.HasEnded()
-	if !c.Create && g.Recreate == RecreateNever {
-		c.Restart = c.wakes
+	if p.wakes(c) {
+		c.requireRestart()
+	}
+	if !c.Creates() && g.Recreate == RecreateNever {
 		return c, nil
 	}
 
 	if err := p.planSpec(c); err != nil {
 		return nil, err
 	}
-	if !c.Create {
+	if !c.Creates() {
 		c.planRecreation()
 		p.compare(c)
 	}
 	return c, nil
 }
+
+// wakes reports whether a replica has ended, and the user wants such replicas started.
+func (p *Plan) wakes(c *Change) bool { return p.hasSource() && p.Options.StartEnded && c.HasEnded() }
 
 // planSpec gives a replica the spec of its service, with the names that the cluster has for its parts.
 func (p *Plan) planSpec(c *Change) error {
@@ -588,24 +523,44 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 // compare decides what an existing VM needs. The running generation counts, so that a deploy completes an interrupted one.
 func (p *Plan) compare(c *Change) {
 	vm := c.Before
-	if c.Spec.GetFlake().GetStorePath() != "" {
-		c.Build = needsBuild(vm, c.Spec.GetFlake())
-		if !c.Build { // other parts of the flake may have changed
-			c.Spec.Source = vm.Spec.Source
-		}
-	}
-	c.NewImage = p.hasOtherImage(vm, c.Spec)
-	if c.group.IsPod() {
-		c.NewImage = c.followsTags()
+	isEvaluated := c.Spec.GetFlake().GetStorePath() != ""
+	hasNewSystem := isEvaluated && needsBuild(vm, c.Spec.GetFlake())
+	if isEvaluated && !hasNewSystem { // other parts of the flake may have changed
+		c.Spec.Source = vm.Spec.Source
 	}
 
-	c.Update = c.Build || c.NewImage || !vmspec.SameGeneration(vm.Spec, c.Spec)
+	switch {
+	case hasNewSystem:
+		c.Diff = NewSystem
+	case p.getsOtherImage(c):
+		c.Diff = NewImage
+	case !vmspec.SameGeneration(vm.Spec, c.Spec):
+		c.Diff = NewSpec
+	}
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
-	changesOnlyRecord := !c.Update && c.record.DeferredCopies != deferredCopiesOf(vm)
+	changesOnlyRecord := !c.Updates() && c.record.DeferredCopies != deferredCopiesOf(vm)
 	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name || changesOnlyRecord
-	c.Restart = c.needsRestart() || c.wakes
+
+	if c.needsRestart() {
+		c.requireRestart()
+	}
 	p.planSwitch(c)
+}
+
+// planAdjustment notes a difference that needs no generation. The new spec must be complete.
+func (c *Change) planAdjustment() {
+	if !c.Creates() && c.Diff == SameSpec && !proto.Equal(c.Before.Spec, c.Spec) {
+		c.Diff = Adjustment
+	}
+}
+
+// getsOtherImage reports whether an existing VM, or a container of an existing pod, gets another image.
+func (p *Plan) getsOtherImage(c *Change) bool {
+	if c.group.IsPod() {
+		return c.followsTags()
+	}
+	return p.hasOtherImage(c.Before, c.Spec)
 }
 
 // hasOtherImage reports whether a spec gives a VM, or one of its containers, another image.
@@ -628,7 +583,7 @@ func (p *Plan) isOtherImage(vm *blixardv1.VM, reference string) bool {
 	return image.Uid != root.GetSource().GetDigest()
 }
 
-// needsRestart reports whether the deploy must restart an existing VM. Update and Pending must be set.
+// needsRestart reports whether the deploy must restart an existing VM. Diff and Pending must be set.
 func (c *Change) needsRestart() bool {
 	vm := c.Before
 	if !shouldRun(vm) {
@@ -640,12 +595,12 @@ func (c *Change) needsRestart() bool {
 
 	// A VM that has never started does so with its newest spec.
 	if vm.Status.GetGeneration() == 0 {
-		return hasFailed(vm) && !c.Update
+		return hasFailed(vm) && !c.Updates()
 	}
 
 	// The user may have removed an obstacle on the host, so the deploy must not report the earlier refusal again.
 	wasRefused := hasFailed(vm) && record.IsRefusedStart(vocab.ReasonOf(vm.Status))
-	if wasRefused && c.Pending && !c.Update {
+	if wasRefused && c.Pending && !c.Updates() {
 		return true
 	}
 
@@ -659,7 +614,7 @@ func (c *Change) needsRestart() bool {
 	}
 
 	// A host neither checks nor moves a VM that runs an earlier generation.
-	if c.Update || vm.Status.Generation != vm.Generation {
+	if c.Updates() || vm.Status.Generation != vm.Generation {
 		return true
 	}
 
@@ -692,7 +647,7 @@ func bootedPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // tagMask returns the update mask for the labels and annotations that differ. A flake has none, so its VMs keep theirs.
 func (c *Change) tagMask() (mask []string) {
-	if c.Create || c.group.Spec == nil || c.group.Spec.GetFlake() != nil {
+	if c.Creates() || c.group.Spec == nil || c.group.Spec.GetFlake() != nil {
 		return nil
 	}
 
@@ -729,12 +684,12 @@ func (p *Plan) planRemovals() error {
 	for _, c := range all {
 		runsCommand := c.record.OneOff && !c.HasEnded() && !p.Options.Down
 		if c.group.Removed && prunes && !runsCommand {
-			c.Delete = true
+			c.Action = Delete
 			for _, container := range c.Containers() {
-				container.Delete = true
+				container.Action = Delete
 			}
 		}
-		if c.Delete && p.Options.DeleteData && !RunsImages(c.Spec) {
+		if c.Deletes() && p.Options.DeleteData && !RunsImages(c.Spec) {
 			p.Warnings = append(p.Warnings, "The disks of the VM "+c.Name+" are deleted.")
 		}
 	}
@@ -743,7 +698,7 @@ func (p *Plan) planRemovals() error {
 		return err
 	}
 
-	deleted := filter(all, func(c *Change) bool { return c.Delete && !c.isInRelease() })
+	deleted := filter(all, func(c *Change) bool { return c.Deletes() && !c.isInRelease() })
 	release := p.nextRelease(deleted)
 	for _, c := range filter(all, (*Change).isInRelease) {
 		c.Replaces = filter(deleted, c.replaces)
@@ -752,9 +707,9 @@ func (p *Plan) planRemovals() error {
 	p.planCleanup()
 
 	// One VM that a rollback would not delete must have the release. Otherwise that rollback would undo an earlier one.
-	kept := filter(all, func(c *Change) bool { return !c.Create && !c.Delete && c.group.Spec != nil })
+	kept := filter(all, func(c *Change) bool { return !c.Creates() && !c.Deletes() && c.group.Spec != nil })
 	isRecorded := slices.ContainsFunc(kept, (*Change).isInRelease)
-	changesOthers := slices.ContainsFunc(all, func(c *Change) bool { return c.Create || c.Delete || c.Amends() })
+	changesOthers := slices.ContainsFunc(all, func(c *Change) bool { return c.Creates() || c.Deletes() || c.Amends() })
 	if changesOthers && !isRecorded && len(kept) > 0 {
 		kept[0].record.Release = release
 	}
@@ -787,15 +742,15 @@ func (c *Change) recordRelease(release Release) {
 	if !c.Pending {
 		record.FailedUnits = c.Before.GetStatus().GetBoot().GetFailedUnits()
 		record.Prior = record.Release
-		record.Added = c.Create && c.group.has((*Change).isEstablished)
-		record.Created = c.Create
+		record.Added = c.Creates() && c.group.has((*Change).isEstablished)
+		record.Created = c.Creates()
 		record.Regrouped = false
 		record.From = 0
 	}
 
 	// A pending restart or rollback has no earlier generation yet, and a created VM never gets one.
 	lacksWayBack := record.From == 0 && !record.Created
-	if c.Update && lacksWayBack {
+	if c.Updates() && lacksWayBack {
 		record.From = c.Before.Generation
 	}
 
@@ -820,7 +775,7 @@ func (c *Change) recordRelease(release Release) {
 // isEstablished reports whether neither this deploy nor an unfinished one has created the VM.
 func (c *Change) isEstablished() bool {
 	isUnacceptedCreation := c.Pending && c.record.Created
-	return !c.Create && !isUnacceptedCreation
+	return !c.Creates() && !isUnacceptedCreation
 }
 
 // competes reports whether two specs have the same volume, domain or published port.
@@ -873,14 +828,14 @@ func (p *Plan) Request(c *Change) proto.Message {
 	// The pending generation is the one that the VM has after this request.
 	record := c.record
 	record.Pending = vm.GetGeneration()
-	if c.Create || c.Update {
+	if c.Creates() || c.Updates() {
 		record.Pending++
 	}
 	annotations := record.annotate(c.group.Annotations)
 
-	if c.Create {
+	if c.Creates() {
 		req := &blixardv1.CreateVMRequest{Name: c.Name, Project: p.Project.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
-		req.Stopped = c.staysStopped
+		req.Stopped = c.Action == CreateStopped
 		req.ReuseOriginals = p.reusedBy(c, c.Spec)
 		req.StoppedContainers = c.stoppedContainers()
 		if c.record.Replica == 1 {
@@ -890,7 +845,7 @@ func (p *Plan) Request(c *Change) proto.Message {
 	}
 
 	if c.target != 0 {
-		restarts := c.Restart || takesAway(vm.Spec, p.generation(vm, c.target).GetSpec())
+		restarts := c.Restarts() || takesAway(vm.Spec, p.generation(vm, c.target).GetSpec())
 		return &blixardv1.RollbackVMRequest{
 			Name:        c.Name,
 			Uid:         vm.Uid,
@@ -911,16 +866,16 @@ func (p *Plan) Request(c *Change) proto.Message {
 		Annotations: annotations,
 		UpdateMask:  recordMask(),
 	}
-	if c.Adjust {
+	if c.Diff == Adjustment {
 		c.addAdjustment(req)
 	}
-	if c.Update {
+	if c.Updates() {
 		// A NixOS VM restarts in a later task, after its build.
-		restartsAtOnce := c.Restart && !isNix(c.Spec)
+		restartsAtOnce := c.Restarts() && !isNix(c.Spec)
 		req.Spec = c.Spec
 		req.UpdateMask = append(req.UpdateMask, "spec")
 		req.StoppedContainers = c.stoppedContainers()
-		req.ResolveImage = c.NewImage
+		req.ResolveImage = c.Diff == NewImage
 		req.ReuseOriginals = p.reusedBy(c, c.Spec)
 		req.Restart = restartsAtOnce || takesAway(vm.Spec, c.Spec)
 	}
@@ -944,9 +899,9 @@ func (p *Plan) acceptance(c *Change, uid string) *blixardv1.UpdateVMRequest {
 }
 
 // adjustsLast reports whether the VM gets its adjustment at the end of the deploy, because it has no earlier request.
-func (c *Change) adjustsLast() bool { return c.Adjust && !c.isInRelease() }
+func (c *Change) adjustsLast() bool { return c.Diff == Adjustment && !c.isInRelease() }
 
-// addAdjustment adds the fields of [Change.Adjust] to the first update of a VM.
+// addAdjustment adds the fields of an [Adjustment] to the first update of a VM.
 func (c *Change) addAdjustment(req *blixardv1.UpdateVMRequest) {
 	req.Revision = c.Before.Revision
 	req.Spec = &blixardv1.VMSpec{Backup: c.Spec.Backup, BackupSystem: c.Spec.BackupSystem, OnHostLoss: c.Spec.OnHostLoss, StartAfter: c.Spec.StartAfter}
@@ -958,13 +913,13 @@ func (p *Plan) removal(c *Change, last *blixardv1.VM) *blixardv1.DeleteVMRequest
 	req := &blixardv1.DeleteVMRequest{Name: c.Name, Uid: last.GetUid(), Revision: last.GetRevision(), KeepDisks: p.keepsDisks(c)}
 
 	// A recovery also deletes VMs, but the user has confirmed only the deletions of the plan.
-	req.Purge = p.Options.Purge && c.Delete && !req.KeepDisks
+	req.Purge = p.Options.Purge && c.Deletes() && !req.KeepDisks
 	return req
 }
 
 // keepsDisks reports whether the deletion of a VM turns its disks into orphaned disks.
 func (p *Plan) keepsDisks(c *Change) bool {
-	deletesData := p.Options.DeleteData && c.Delete
+	deletesData := p.Options.DeleteData && c.Deletes()
 	return !RunsImages(c.Spec) && !deletesData
 }
 

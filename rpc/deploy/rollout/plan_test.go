@@ -443,7 +443,7 @@ func TestSecondRollbackOfInterruptedDeployChangesNothing(t *testing.T) {
 	c.expect(shop(web), Options{}, "+web-2 up:web-2")
 	*web.Replicas = 3
 	p, _ := NewPlan(shop(web), &c.Cluster, Options{})
-	c.apply(p.Request(find(p.Changes(), func(c *Change) bool { return c.Create })))
+	c.apply(p.Request(find(p.Changes(), (*Change).Creates)))
 	c.expect(shop(), Options{Rollback: true}, "-web-3")
 	c.expect(shop(), Options{Rollback: true}, "")
 }

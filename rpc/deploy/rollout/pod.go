@@ -55,7 +55,7 @@ func (c *Change) containerName() string {
 
 // OriginOf returns the service from which a field of the VM's spec has come, and the field in the spec of that service.
 func (c *Change) OriginOf(field string) (service, ownField string) {
-	for i, container := range reject(c.Containers(), (*Change).deletes) {
+	for i, container := range reject(c.Containers(), (*Change).Deletes) {
 		if _, rest, ok := strings.Cut(field, fmt.Sprintf(".containers[%d].", i)); ok {
 			return container.group.Name, "spec." + rest
 		}
@@ -97,21 +97,21 @@ func (p *Plan) planPods() error {
 		dropped := filter(g.PodServices, p.drops)
 		for _, service := range dropped {
 			for _, c := range service.VMs {
-				c.Delete = true
+				c.Action = Delete
 			}
 		}
 
 		pod := g.VMs[0]
-		isEmpty := len(reject(pod.Containers(), (*Change).deletes)) == 0
+		isEmpty := len(reject(pod.Containers(), (*Change).Deletes)) == 0
 		isSelected := slices.ContainsFunc(g.PodServices, func(service *Group) bool { return service.Spec != nil })
 		switch {
 		case g.Superseded:
-		case isEmpty && pod.Create:
+		case isEmpty && pod.Creates():
 			delete(p.taken, pod.Name)
 			g.VMs = nil
 		case isEmpty:
 			g.Removed = true
-			pod.Delete = true
+			pod.Action = Delete
 		case isSelected || len(dropped) > 0:
 			if err := p.planPod(pod); err != nil {
 				return err
@@ -146,9 +146,9 @@ func (p *Plan) planPod(pod *Change) error {
 
 	pod.Spec = proto.CloneOf(g.Spec)
 	p.setSurvival(pod)
-	if !pod.Create {
+	if !pod.Creates() {
 		p.compare(pod)
-		pod.Adjust = !pod.Update && !proto.Equal(pod.Before.Spec, pod.Spec)
+		pod.planAdjustment()
 		pod.Down = slices.ContainsFunc(pod.Containers(), func(c *Change) bool { return c.Down })
 	}
 
@@ -159,7 +159,7 @@ func (p *Plan) planPod(pod *Change) error {
 
 // assembleContainers returns the containers of a pod's new spec, and sorts its services in the same way.
 func (p *Plan) assembleContainers(pod *Change) (containers []*blixardv1.Container, _ error) {
-	kept := reject(pod.Containers(), (*Change).deletes)
+	kept := reject(pod.Containers(), (*Change).Deletes)
 	for _, c := range kept {
 		container, err := p.containerOf(c)
 		if err != nil {
@@ -172,7 +172,7 @@ func (p *Plan) assembleContainers(pod *Change) (containers []*blixardv1.Containe
 	}
 
 	sortPodServices(pod.group)
-	for position, c := range reject(pod.Containers(), (*Change).deletes) {
+	for position, c := range reject(pod.Containers(), (*Change).Deletes) {
 		c.container.Annotations = c.record.annotateContainer(position, c.container.Annotations)
 		containers = append(containers, c.container)
 	}
@@ -200,7 +200,7 @@ func (p *Plan) containerOf(c *Change) (*blixardv1.Container, error) {
 
 // followsTags reports whether the update of a pod looks up the images of all its containers, because one gets another.
 func (c *Change) followsTags() bool {
-	return slices.ContainsFunc(c.Containers(), func(container *Change) bool { return container.NewImage })
+	return slices.ContainsFunc(c.Containers(), func(container *Change) bool { return container.Diff == NewImage })
 }
 
 // keepContainer returns a copy of an existing container. If it would follow a moved tag with the others, it gets the
@@ -243,7 +243,7 @@ func refuseMissingLink(s *Service, other string) error {
 // containerNames returns the containers that a service has in a pod after the deploy.
 func (g *Group) containerNames(service string) (names []string) {
 	if group := findGroup(g.PodServices, service); group != nil {
-		for _, c := range reject(group.VMs, (*Change).deletes) {
+		for _, c := range reject(group.VMs, (*Change).Deletes) {
 			names = append(names, c.containerName())
 		}
 	}
@@ -275,16 +275,16 @@ func (c *Change) dependencyOn(other *Change) *blixardv1.Dependency {
 
 // restartContainers marks the containers that restart because their pod does.
 func (p *Plan) restartContainers(pod *Change) {
-	if !pod.Restart {
+	if !pod.Restarts() {
 		return
 	}
 
 	var ended []string
-	for _, c := range reject(pod.Containers(), (*Change).deletes) {
+	for _, c := range reject(pod.Containers(), (*Change).Deletes) {
 		if !shouldRun(c.Before) {
 			continue
 		}
-		c.Restart = true
+		c.requireRestart()
 		if c.HasEnded() {
 			ended = append(ended, c.containerName())
 		}
@@ -303,18 +303,18 @@ func (p *Plan) restartContainers(pod *Change) {
 // needsOwnRequest reports whether a container starts or restarts by a request of its own, and not with its pod.
 func (c *Change) needsOwnRequest() bool {
 	pod := c.VM()
-	if c.Create {
+	if c.Creates() {
 		isRollback := c.target != 0
-		return isStopped(pod.Before) && !c.staysStopped && !isRollback
+		return isStopped(pod.Before) && c.Action == Create && !isRollback
 	}
-	restartsWithPod := pod.Restart && shouldRun(c.Before)
-	return c.Restart && !restartsWithPod
+	restartsWithPod := pod.Restarts() && shouldRun(c.Before)
+	return c.Restarts() && !restartsWithPod
 }
 
 // stoppedContainers returns the new containers of a pod that don't start.
 func (c *Change) stoppedContainers() (names []string) {
 	for _, container := range c.Containers() {
-		if container.staysStopped {
+		if container.Action == CreateStopped {
 			names = append(names, container.containerName())
 		}
 	}

@@ -89,7 +89,7 @@ func (r *Rollout) resumeDisplaced(s *schedule) {
 	isGone := func(old *Change) bool { return r.vms[old].isDone }
 	for _, c := range r.plan.Submissions() {
 		isDisplaced := slices.ContainsFunc(c.group.formerVMs(), isGone)
-		canStart := c.Create && len(reject(c.Replaces, isGone)) == 0 && !r.plan.dependsOnAny(c.group, missing)
+		canStart := c.Creates() && len(reject(c.Replaces, isGone)) == 0 && !r.plan.dependsOnAny(c.group, missing)
 		switch {
 		case r.vms[c].submitted:
 		case isDisplaced && canStart && c != r.failed:
@@ -184,7 +184,7 @@ func (r *Rollout) checkSiblings(s *schedule, c *Change) {
 	if !isUp(r.vms[c].seen) {
 		return
 	}
-	for _, other := range reject(c.group.VMs, (*Change).deletes) {
+	for _, other := range reject(c.group.VMs, (*Change).Deletes) {
 		seen := r.vms[other].seen
 		exists := seen != nil && !isDeleted(seen)
 		if other != c && exists {
@@ -310,7 +310,7 @@ func (r *Rollout) tryUnstage(c *Change, from *blixardv1.VMGeneration) []task {
 	}
 
 	// The VM may run the spec of an unfinished earlier deploy. Then only the update of this deploy is undone.
-	isOnlySubmitted := c.Update && vm.submitted && !vm.restarted
+	isOnlySubmitted := c.Updates() && vm.submitted && !vm.restarted
 	if isOnlySubmitted && started <= c.Before.Generation {
 		mark.Reach("deploys: a deploy fails on top of an unfinished one")
 		r.leave(c, "an earlier deploy has left it with another version")

@@ -31,7 +31,7 @@ const (
 func (c *Change) Recreates() bool {
 	hasOtherNumber := c.Spec.GetImage().GetRecreations() != c.Before.GetSpec().GetImage().GetRecreations()
 	isRollback := c.target != 0
-	return c.NewImage || (hasOtherNumber && c.Update && !isRollback)
+	return c.Diff == NewImage || (hasOtherNumber && c.Updates() && !isRollback)
 }
 
 // planRecreation sets the number of recreations in the new spec of an existing VM.

@@ -34,7 +34,7 @@ func TestRepeatedDeployRetriesRefusedStartOfFlake(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := plan.Changes()[0].Restart; got != wantRestart {
+			if got := plan.Changes()[0].Restarts(); got != wantRestart {
 				t.Errorf("the deploy restarts the VM: %t, want %t", got, wantRestart)
 			}
 		})

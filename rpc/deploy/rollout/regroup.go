@@ -102,7 +102,7 @@ func (g *Group) supersede() {
 	g.Superseded = true
 	g.Service = &Service{Name: g.Name}
 	for _, c := range g.VMs {
-		c.Delete = true
+		c.Action = Delete
 	}
 }
 

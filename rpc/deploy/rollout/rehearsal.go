@@ -50,7 +50,7 @@ func (p *Plan) Rehearse(planVMs func(*blixardv1.PlanVMsRequest) (*blixardv1.Plan
 	}
 
 	for _, planned := range resp.Moves {
-		if c := find(all, func(c *Change) bool { return c.Name == planned.Name && !c.Delete }); c != nil {
+		if c := find(all, func(c *Change) bool { return c.Name == planned.Name && !c.Deletes() }); c != nil {
 			c.Move = planned
 			p.moved = append(p.moved, c)
 		}
@@ -73,13 +73,13 @@ func (p *Plan) groupToSpread() (group, fixed []string) {
 	}
 
 	for _, c := range p.Changes() {
-		if c.Delete || c.group.Job {
+		if c.Deletes() || c.group.Job {
 			continue
 		}
 		group = append(group, c.Name)
 
 		// A NixOS VM may get a generation without a restart, and can't move live before its next start.
-		keepsEarlierSpec := c.Update && !c.Restart
+		keepsEarlierSpec := c.Updates() && !c.Restarts()
 		isSkipped := slices.ContainsFunc(c.group.Services(), func(g *Group) bool { return g.Spec == nil })
 		if isSkipped || !isUp(c.Before) || keepsEarlierSpec {
 			fixed = append(fixed, c.Name)

@@ -438,7 +438,7 @@ func isMounted[T interface{ GetMountPoint() string }](list []T, path string) boo
 
 // checkWriters refuses a volume that one VM writes while another one uses it. Container images have formed pods instead.
 func (p *Plan) checkWriters() error {
-	all := filter(p.Changes(), func(c *Change) bool { return c.group.Spec != nil && !c.Delete })
+	all := filter(p.Changes(), func(c *Change) bool { return c.group.Spec != nil && !c.Deletes() })
 	for _, c := range all {
 		for _, mount := range flatten(c.Spec).Volumes {
 			if mount.ReadOnly {
@@ -477,7 +477,7 @@ func (p *Plan) remainingSpecs() (current, earlier []*blixardv1.VMSpec) {
 	others := maps.Clone(p.taken)
 	for _, c := range p.Changes() {
 		delete(others, c.Name)
-		if c.Delete {
+		if c.Deletes() {
 			continue
 		}
 		current = append(current, c.Spec)

@@ -36,7 +36,7 @@ func (p *Plan) planRollback() error {
 	}
 
 	// As in planRemovals, one VM must keep the release. An interrupted deploy may have stored it only on added replicas.
-	kept := reject(p.Changes(), (*Change).deletes)
+	kept := reject(p.Changes(), (*Change).Deletes)
 	if len(kept) > 0 && !slices.ContainsFunc(kept, hasLastRelease) {
 		mark.Reach("deploys: a rollback deletes all VMs that store the last release")
 		kept[0].record.Release = Release{Owner: p.last.Owner, Number: p.last.Number}
@@ -55,7 +55,7 @@ func (p *Plan) LeavesDeletedVMs() bool { return p.Options.Rollback && p.last.Del
 func (p *Plan) planRollbackOf(c *Change) error {
 	vm := c.Before
 	if c.isAddedReplica() || isDeleted(vm) {
-		c.Delete = true
+		c.Action = Delete
 		return nil
 	}
 	if c.record.Regrouped {
@@ -74,10 +74,12 @@ func (p *Plan) planRollbackOf(c *Change) error {
 
 	awaitsRestart := c.Pending && vm.Status.GetGeneration() != vm.Generation
 	mayRestart := shouldRun(vm) && !c.group.Job
-	c.Restart = mayRestart && (c.Update || awaitsRestart)
+	if mayRestart && (c.Updates() || awaitsRestart) {
+		c.Action = Restart
+	}
 	c.Down = c.isInRelease() && isDown(vm)
 	c.record.From = 0
-	if c.Update && c.record.Pending == 0 {
+	if c.Updates() && c.record.Pending == 0 {
 		c.record.FailedUnits = vm.Status.GetBoot().GetFailedUnits()
 	}
 	if c.group.IsPod() {
@@ -89,7 +91,7 @@ func (p *Plan) planRollbackOf(c *Change) error {
 // planEarlierContainers derives the changes of the containers from the spec to which their pod returns.
 func (p *Plan) planEarlierContainers(pod *Change) {
 	for _, c := range pod.Containers() {
-		c.Delete = true
+		c.Action = Delete
 	}
 
 	for _, container := range bootspec.Containers(pod.Spec) {
@@ -97,13 +99,16 @@ func (p *Plan) planEarlierContainers(pod *Change) {
 		c := find(pod.Containers(), func(c *Change) bool { return c.containerName() == container.Name })
 		if c == nil {
 			g := p.ensureGroup(pod.group, record.Service)
-			c = &Change{Name: bootspec.JoinName(pod.Name, container.Name), Create: true, group: g, record: record}
+			c = &Change{Name: bootspec.JoinName(pod.Name, container.Name), Action: Create, group: g, record: record}
 			g.VMs = append(g.VMs, c)
+		} else {
+			c.Action = Keep
 		}
 
-		c.Delete = false
 		c.Spec = bootspec.SpecOf(cmp.Or(c.Spec, pod.Spec), container.PodEntry)
-		c.Update = !c.Create && !proto.Equal(c.Spec, c.Before.Spec)
+		if !c.Creates() && !proto.Equal(c.Spec, c.Before.Spec) {
+			c.Diff = NewSpec
+		}
 		c.Pending = pod.Pending
 		c.container = container.PodEntry
 		c.target = pod.target
@@ -122,7 +127,7 @@ func (p *Plan) planEarlierGeneration(c *Change) error {
 		return err
 	}
 
-	c.Update = true
+	c.Diff = NewSpec
 	c.Spec = from.Spec
 	c.target = from.Generation
 	if writesData(c.Before.Spec) {

@@ -128,7 +128,7 @@ func (r *Rollout) IsCommitted() bool { return r.committed }
 // takeResult records the result of the tasks in progress, and reports whether they have ended.
 func (r *Rollout) takeResult(res Result) bool {
 	t := r.tasks[0]
-	if t.creates() {
+	if t.isCreation() {
 		r.judgeBatch(res)
 		return true
 	}
@@ -166,7 +166,7 @@ func (r *Rollout) beginTasks() (step Step) {
 			r.committed = true
 		case t.verb == pause:
 			step.PauseMs = t.group.Update.DelayMs
-		case t.creates():
+		case t.isCreation():
 			batch := r.nextBatch()
 			step.Request = batch
 			r.sent = len(batch.Requests)
@@ -184,12 +184,12 @@ func (r *Rollout) beginTasks() (step Step) {
 	return step
 }
 
-func (t task) creates() bool { return t.verb == submit && t.Create }
+func (t task) isCreation() bool { return t.verb == submit && t.Creates() }
 
 // nextBatch returns the requests of the first tasks that create VMs. No wait lies between them, so none depends on another.
 func (r *Rollout) nextBatch() *blixardv1.BatchCreateVMsRequest {
 	batch := &blixardv1.BatchCreateVMsRequest{}
-	for i := 0; i < len(r.tasks) && r.tasks[i].creates(); i++ {
+	for i := 0; i < len(r.tasks) && r.tasks[i].isCreation(); i++ {
 		batch.Requests = append(batch.Requests, r.request(r.tasks[i]).(*blixardv1.CreateVMRequest))
 	}
 	return batch
@@ -256,7 +256,7 @@ func (r *Rollout) request(t task) proto.Message {
 	case submit:
 		return r.plan.Request(t.Change)
 	case restart:
-		if t.Switch && r.Failure == nil {
+		if t.Action == Switch && r.Failure == nil {
 			return &blixardv1.UpdateVMRequest{Name: t.Name, Uid: uid, Revision: revision, Restart: true, Switch: true}
 		}
 
@@ -363,7 +363,7 @@ func (vm *progress) recordRequest(t task, res Result) {
 	vm.upMs = nil
 
 	// The VM must pass its checks again, unless only its record has changed.
-	changesOnlyRecord := t.verb == submit && !t.Update
+	changesOnlyRecord := t.verb == submit && !t.Updates()
 	if !changesOnlyRecord {
 		vm.isDone = false
 	}
@@ -576,7 +576,7 @@ func (r *Rollout) hasStartedTooEarly(c *Change, vm *progress) bool {
 	}
 
 	// The new spec may also be from an interrupted deploy, so that this one has nothing to submit.
-	hasNewSpec := vm.submitted || !c.Update
+	hasNewSpec := vm.submitted || !c.Updates()
 	if !hasNewSpec || vm.restarted {
 		return false
 	}

@@ -69,7 +69,7 @@ func (p *Plan) setSize(c *Change) {
 		c.Spec.VcpuReservation = grown.reservedVCPUs
 	}
 
-	isNewSize := c.Create || sizeOf(c.Spec) != sizeOf(c.Before.GetSpec())
+	isNewSize := c.Creates() || sizeOf(c.Spec) != sizeOf(c.Before.GetSpec())
 	if isNewSize && len(plainHosts) > 0 {
 		p.noteFullReservation(c.Spec, plainHosts[0])
 	}
@@ -137,7 +137,7 @@ func (p *Plan) noteFullReservation(spec *blixardv1.VMSpec, host *blixardv1.Node)
 // noteMemoryExcesses names the VMs that stay above their reservations, unless the deploy deletes them or reserves more.
 func (p *Plan) noteMemoryExcesses() {
 	for _, c := range p.Changes() {
-		if excess := c.Before.GetStatus().GetMemoryExcess(); excess != nil && !c.Delete && !c.reservesMore() {
+		if excess := c.Before.GetStatus().GetMemoryExcess(); excess != nil && !c.Deletes() && !c.reservesMore() {
 			p.Notes = append(p.Notes, vmspec.DescribeExcess(excess))
 		}
 	}

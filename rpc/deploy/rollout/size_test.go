@@ -102,8 +102,8 @@ func (c *fake) firstChange(project *Project, o Options) *Change {
 
 func TestOtherDefaultSizeKeepsWritableLayer(t *testing.T) {
 	c, project := deployUnlimited(t)
-	if change := c.firstChange(project, Options{DefaultMemory: between(256, 4096)}); !change.Update || change.Recreates() {
-		t.Errorf("update: %t, new layer: %t", change.Update, change.Recreates())
+	if change := c.firstChange(project, Options{DefaultMemory: between(256, 4096)}); !change.Updates() || change.Recreates() {
+		t.Errorf("update: %t, new layer: %t", change.Updates(), change.Recreates())
 	}
 }
 

@@ -20,12 +20,14 @@ func (p *Plan) planSwitch(c *Change) {
 	vm := c.Before
 	if p.Options.Reboot {
 		hasFailedCheck := isNix(c.Spec) && c.Pending && (isDown(vm) || len(vm.Status.GetBoot().GetFailedUnits()) > 0)
-		c.Restart = c.Restart || (shouldRun(vm) && (hasIncompleteSwitch(vm) || hasFailedCheck))
+		if shouldRun(vm) && (hasIncompleteSwitch(vm) || hasFailedCheck) {
+			c.requireRestart()
+		}
 		return
 	}
 
-	getsOtherSpec := c.Update || vm.Status.GetGeneration() != vm.Generation
-	if !c.Restart || !getsOtherSpec || !isNix(c.Spec) || !isRunning(vm) {
+	getsOtherSpec := c.Updates() || vm.Status.GetGeneration() != vm.Generation
+	if !c.Restarts() || !getsOtherSpec || !isNix(c.Spec) || !isRunning(vm) {
 		return
 	}
 
@@ -40,7 +42,7 @@ func (p *Plan) planSwitch(c *Change) {
 	case takesAway(vm.Spec, c.Spec):
 		c.WhyReboot = "an earlier update has added a disk or a secret"
 	default:
-		c.Switch = true
+		c.Action = Switch
 	}
 }
 
@@ -55,13 +57,13 @@ func (c *Change) mayFailOver() bool { return c.copyCount() > 1 || !vmspec.WaitsF
 
 // needsStandby reports whether the standbys must have a new system before it runs. A rollback has no source, and does not wait.
 func (c *Change) needsStandby() bool {
-	return c.Switch || (c.Restart && c.group.Spec != nil && c.mayFailOver())
+	return c.Action == Switch || (c.Restarts() && c.group.Spec != nil && c.mayFailOver())
 }
 
 // awaitBuilds appends the waits for the builds of some NixOS VMs, and then shows what their systems change.
 func (s *schedule) awaitBuilds(vms []*Change) {
 	s.add(vms, awaitBuilt)
-	isUpdate := func(c *Change) bool { return c.Restart && c.target == 0 } // a rollback must depend on nothing more
+	isUpdate := func(c *Change) bool { return c.Restarts() && c.target == 0 } // a rollback must depend on nothing more
 	s.add(filter(vms, isUpdate), preview)
 
 	// A system that has run is never replaced by an older one. So the VM survives its host only if a standby has it.
@@ -94,7 +96,7 @@ func (c *Change) HasSameGuest(now *blixardv1.VM) bool {
 
 // bootVerb returns how a NixOS guest has got its system, as a participle.
 func (c *Change) bootVerb(now *blixardv1.VM) string {
-	if c.Switch && c.HasSameGuest(now) {
+	if c.Action == Switch && c.HasSameGuest(now) {
 		return "switched"
 	}
 	return "booted"
@@ -104,7 +106,7 @@ func (c *Change) bootVerb(now *blixardv1.VM) string {
 func (r *Rollout) reportFailedSwitch(c *Change, now *blixardv1.VM) {
 	failure := now.Status.LastFailure
 	isNew := !proto.Equal(failure, c.Before.GetStatus().GetLastFailure())
-	if c.Switch && isNew && vocab.ReasonOf(failure) == vocab.SwitchFailed {
+	if c.Action == Switch && isNew && vocab.ReasonOf(failure) == vocab.SwitchFailed {
 		r.report(c, "has not switched: %s", failure.Message)
 	}
 }

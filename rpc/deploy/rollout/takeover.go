@@ -10,7 +10,7 @@ func (c *Change) planTakeOver() error {
 	}
 
 	source := takeOver.Node + ":" + takeOver.Directory
-	if c.Create {
+	if c.Creates() {
 		c.record.TakeOver = source
 	}
 	if c.record.TakeOver == source {

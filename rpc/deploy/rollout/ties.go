@@ -47,14 +47,14 @@ func isOneCopy(tie *blixardv1.HostTie) bool { return vmspec.KindOfTie(tie) == vm
 
 func (c *Change) lacksOnlyCopies() bool { return len(c.Ties) == 1 && isOneCopy(c.Ties[0]) }
 
-func (c *Change) takesOver() bool { return c.Create && c.group.TakeOver != nil }
+func (c *Change) takesOver() bool { return c.Creates() && c.group.TakeOver != nil }
 
 // staysTied reports whether a VM that keeps running has a tie that Options.CopyCount does not end.
 func (c *Change) staysTied() bool {
 	remains := func(tie *blixardv1.HostTie) bool {
 		return !isOneCopy(tie) && vmspec.KindOfTie(tie) != vmspec.TieNoPolicy
 	}
-	return !c.Delete && !c.group.Job && slices.ContainsFunc(c.Ties, remains)
+	return !c.Deletes() && !c.group.Job && slices.ContainsFunc(c.Ties, remains)
 }
 
 // TiedInSpiteOfCopies returns a VM that Options.CopyCount should let survive its host, and that can't, or nil. The cluster
@@ -120,13 +120,13 @@ func allTiesOf(spec *blixardv1.VMSpec) []*blixardv1.HostTie {
 // warnOfIgnoredPolicies reports what the source of a VM asks for, and its ties prevent.
 func (p *Plan) warnOfIgnoredPolicies(c *Change) {
 	source := c.group.Spec
-	if source == nil || c.Delete {
+	if source == nil || c.Deletes() {
 		return
 	}
 
 	// A live share is the usual state of a project on its author's machine, so it needs no consent.
 	obstacles := reject(c.Ties, func(tie *blixardv1.HostTie) bool { return vmspec.KindOfTie(tie) == vmspec.TieLiveShare })
-	isChanged := c.Create || c.Update || c.Adjust
+	isChanged := c.Creates() || c.Diff != SameSpec
 	if source.OnHostLoss == replace && len(obstacles) > 0 && isChanged {
 		addOnce(&p.Warnings, "%s stays on a lost host in spite of on_host_loss replace, because of %s.", c.group.Name, vmspec.DescribeTies(obstacles))
 	}

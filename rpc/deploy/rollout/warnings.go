@@ -69,7 +69,7 @@ func (p *Plan) warnOfForgottenShares() {
 	for _, c := range p.Changes() {
 		host := c.Before.GetStatus().GetNode()
 		isOnHost := strings.HasPrefix(p.Options.User, path.Join("local", host)+"/")
-		if !c.Delete || isOnHost {
+		if !c.Deletes() || isOnHost {
 			continue
 		}
 		for _, share := range flatten(c.Before.GetSpec()).Shares {

@@ -228,17 +228,17 @@ func (d *Deploy) wouldChange(again *rollout.Plan, view *cluster.State) bool {
 		if d.Options.Rollback && d.isDeletedByOthers(view.VM(c.Name)) {
 			return false
 		}
-		if c.Create || c.Delete || c.Pending {
+		if c.Creates() || c.Deletes() || c.Pending {
 			return true
 		}
-		return (c.Update || c.Adjust) && !d.user.w.Excuses(exemption.DefaultsFollowHosts, !hasSameDefaults)
+		return c.Diff != rollout.SameSpec && !d.user.w.Excuses(exemption.DefaultsFollowHosts, !hasSameDefaults)
 	})
 }
 
 // isDeletedByOthers reports whether a VM, which may be nil, is being deleted although the plan keeps it.
 func (d *Deploy) isDeletedByOthers(vm *logv1.VM) bool {
 	return vm.GetDeleting() && !slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
-		return c.Delete && c.Name == vm.Name
+		return c.Deletes() && c.Name == vm.Name
 	})
 }
 

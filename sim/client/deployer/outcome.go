@@ -199,7 +199,7 @@ func (d *Deploy) wrongSpec(vm *logv1.VM) string {
 
 // hidesSingleCopy reports whether a new NixOS VM has silently missed the copies that it gets by default.
 func (d *Deploy) hidesSingleCopy(vm *logv1.VM) bool {
-	isNew := slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool { return c.Name == vm.Name && c.Create })
+	isNew := slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool { return c.Name == vm.Name && c.Creates() })
 	clusterDecides := d.conduct.before.Settings().GetDefaultCopies() > 1
 	if !isNew || d.hosts < 3 || d.Options.CopyCount != 0 || clusterDecides {
 		return false

@@ -39,6 +39,6 @@ func (c *Cmd) RunBuiltIn(cli *cmdclient.Client, b BuiltIn) error {
 }
 
 func (src *source) restartsBuiltIn(plan *rollout.Plan) bool {
-	restarts := func(change *rollout.Change) bool { return change.Update && change.Starts() }
+	restarts := func(change *rollout.Change) bool { return change.Updates() && change.Starts() }
 	return src.builtIn != nil && slices.ContainsFunc(plan.Changes(), restarts)
 }

@@ -338,7 +338,7 @@ func (c *Cmd) awaitDomains(cli *cmdclient.Client, plan *rollout.Plan) error {
 	for _, service := range plan.Services() {
 		for _, change := range service.VMs {
 			runs := change.Starts() || change.Before.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
-			if runs && !change.Delete && c.selects(service.Name) {
+			if runs && !change.Deletes() && c.selects(service.Name) {
 				for _, domain := range vmspec.AllDomains(change.Spec) {
 					names = append(names, domain.Address())
 				}

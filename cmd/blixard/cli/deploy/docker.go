@@ -83,7 +83,7 @@ const emptyStartWarning = "Unless you import their data from Docker, these servi
 func isEmptyStartWarning(warning string) bool { return strings.HasPrefix(warning, emptyStartWarning) }
 
 func isNewContainer(change *rollout.Change) bool {
-	return change.Create && change.Former == nil && change.Spec.GetImage() != nil
+	return change.Creates() && change.Former == nil && change.Spec.GetImage() != nil
 }
 
 // containerOf returns the container of a replica, or the zero value.

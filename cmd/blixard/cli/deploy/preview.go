@@ -36,7 +36,7 @@ func (p *progress) Preview(change *rollout.Change, vm *blixardv1.VM) error {
 func (c *Cmd) previewBuilds(cli *cmdclient.Client, src *source, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
 	for _, group := range plan.Groups {
 		flake := src.flakes[group.Name]
-		i := slices.IndexFunc(group.VMs, func(change *rollout.Change) bool { return change.Restart })
+		i := slices.IndexFunc(group.VMs, (*rollout.Change).Restarts)
 		if flake == nil || i < 0 {
 			continue
 		}
@@ -75,7 +75,7 @@ func describeSystem(cli *cmdclient.Client, change *rollout.Change, vm *blixardv1
 			lines = append(lines, "gets "+difference.String())
 		}
 	}
-	if !change.Switch || !change.HasSameGuest(vm) {
+	if change.Action != rollout.Switch || !change.HasSameGuest(vm) {
 		return lines, nil
 	}
 

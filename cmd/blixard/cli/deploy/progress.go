@@ -168,7 +168,7 @@ func (p *progress) stepTimeout(vm string) time.Duration {
 				continue
 			}
 
-			mayNeedBuild := change.Create && !rollout.RunsImages(change.Spec)
+			mayNeedBuild := change.Creates() && !rollout.RunsImages(change.Spec)
 			if group.Job || mayNeedBuild || isSlowCondition {
 				return limit + cmdclient.BuildTimeout
 			}

@@ -29,28 +29,28 @@ func checkBackupsEnabled(cli *cmdclient.Client) error {
 }
 
 // backUp saves the data that a plan puts at risk. It returns a new plan, because the backups may take hours.
-func (c *Cmd) backUp(cli *cmdclient.Client, src *source, plan *rollout.Plan, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	saved, err := backup.Save(cli, textOutput(cli), plan.BackupVMs, plan.BackupVolumes)
+func (d *deployment) backUp(confirmed proposal) (proposal, error) {
+	saved, err := backup.Save(d.cli, textOutput(d.cli), confirmed.plan.BackupVMs, confirmed.plan.BackupVolumes)
 	if err != nil {
 		f := failure.AsFailure(err)
 		f.What = "nothing was deployed: " + f.What
 		addAdvice(f, "without --backup, the deploy needs no new backup")
-		return nil, nil, f
+		return proposal{}, f
 	}
-	src.saved = saved
+	d.options.Saved = saved
 
-	next, description, err := c.propose(cli, src, confirmed)
+	next, err := d.propose(confirmed.description)
 	if err != nil {
-		return nil, nil, err
+		return proposal{}, err
 	}
-	if !slices.Equal(next.BackupVMs, plan.BackupVMs) || !slices.Equal(next.BackupVolumes, plan.BackupVolumes) {
-		return nil, nil, &failure.Failure{
+	if !slices.Equal(next.plan.BackupVMs, confirmed.plan.BackupVMs) || !slices.Equal(next.plan.BackupVolumes, confirmed.plan.BackupVolumes) {
+		return proposal{}, &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "nothing was deployed: the project has changed during its backup",
 			Next: "repeat the command",
 		}
 	}
-	return next, description, nil
+	return next, nil
 }
 
 // adviseRestores adds the commands that restore VMs to the failure of a deploy.

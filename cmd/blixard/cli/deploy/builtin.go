@@ -31,11 +31,10 @@ func (c *Cmd) RunBuiltIn(cli *cmdclient.Client, b BuiltIn) error {
 	}
 
 	cli.ExtendTimeout(cmdclient.BuildTimeout)
-	src := &source{project: deploy.ProjectOf(b.Project), files: b.Project, origin: b.Origin, confirm: c.confirm, builtIn: &b}
-	if c.DryRun {
-		return c.deploy(cli.CommandContext(), cli, src, noLock)
-	}
-	return c.deployWithLock(cli, src)
+	src := &source{project: deploy.ProjectOf(b.Project), files: b.Project, origin: b.Origin, builtIn: &b}
+	d := c.newDeployment(cli, src, UpOptions{})
+	d.options.StartEnded = true
+	return d.run()
 }
 
 func (src *source) restartsBuiltIn(plan *rollout.Plan) bool {

@@ -3,22 +3,14 @@ package deploy
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
-	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/vmspec"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -60,14 +52,6 @@ type Cmd struct {
 	BootFlags
 	cmdclient.ReuseFlag
 	draft.NixFlags `group:"Flags of Nix, for a flake:"`
-
-	// flakeHost is the part of the argument after a '#'.
-	flakeHost string
-	// down and rollback make the command a deletion or a rollback. With needsProject, these fail for an unknown project.
-	down, rollback, needsProject bool
-	// These are set by 'blixard compose'.
-	keepsDirectories bool
-	up               UpOptions
 }
 
 // BootFlags are the flags for the restart of NixOS guests.
@@ -78,23 +62,59 @@ type BootFlags struct {
 	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with failed units."`
 }
 
+// options returns the options of a rollout that these flags and the owner of a source determine.
+func (f BootFlags) options(src *source) rollout.Options {
+	return rollout.Options{
+		Owner:            rollout.Owner{Source: src.origin, Repository: src.repository},
+		Reboot:           f.Reboot,
+		NoBootCheck:      !f.BootCheck,
+		AllowFailedUnits: f.AllowFailedUnits,
+		BootTimeoutMs:    f.BootTimeout.Milliseconds(),
+	}
+}
+
+func defaultBootFlags() BootFlags { return BootFlags{BootCheck: true, BootTimeout: 5 * time.Minute} }
+
+// Default returns the command without flags.
+func Default() *Cmd { return &Cmd{BootFlags: defaultBootFlags()} }
+
 func (*Cmd) LocalNode() cmdclient.Demand { return cmdclient.Demand{Policy: cmdclient.StartAlways} }
 
-// usesServices reports whether the command needs more of its source than the name.
-func (c *Cmd) usesServices() bool { return !c.down && !c.rollback }
+// location returns the argument without its #HOST.
+func (c *Cmd) location() string {
+	location, _, _ := strings.Cut(c.Source, "#")
+	return location
+}
+
+// flakeHost returns the HOST of an argument with #HOST, or "".
+func (c *Cmd) flakeHost() string {
+	_, host, _ := strings.Cut(c.Source, "#")
+	return host
+}
+
+// checkArgument rejects an argument with a secret, or with an incomplete #HOST.
+func (c *Cmd) checkArgument() error {
+	if err := draft.CheckFlakeRef(c.Source); err != nil {
+		return err
+	}
+	if strings.Contains(c.Source, "#") && (c.location() == "" || c.flakeHost() == "") {
+		return failure.Usagef("%s lacks a flake or a host: write it as in .#HOST", c.Source)
+	}
+	return nil
+}
 
 func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 	hasEmptyOnly := (c.Only != nil && len(c.Only) == 0) || slices.Contains(c.Only, "")
 	skipsWanted := slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) })
-	deletes := c.down || c.Volumes || c.Prune
+	deletes := c.Volumes || c.Prune
 
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
 		return failure.Usagef("the command makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
-	case c.flakeHost != "" && deletes:
-		return failure.Usagef("--prune and --volumes apply to the whole flake: remove #%s", c.flakeHost)
+	case c.flakeHost() != "" && deletes:
+		return failure.Usagef("--prune and --volumes apply to the whole flake: remove #%s", c.flakeHost())
 	case c.Source != "" && len(c.File) > 0:
-		return failure.Usagef("both %s and -f name a source: remove one of them", c.Source)
+		return failure.Usagef("both %s and -f name a source: remove one of them", c.location())
 	case c.BootTimeout <= 0:
 		return failure.Usagef("--boot-timeout is %s: use a positive time, or --no-boot-check", c.BootTimeout)
 	case hasEmptyOnly:
@@ -113,66 +133,6 @@ func (c *Cmd) checkFlags(flags *cmdclient.Flags) error {
 	return draft.CopiesFlag(&copyCount, "--copies", c.Copies)
 }
 
-func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
-	if err := draft.CheckFlakeRef(c.Source); err != nil {
-		return err
-	}
-	if flake, host, hasHost := strings.Cut(c.Source, "#"); hasHost {
-		if flake == "" || host == "" {
-			return failure.Usagef("%s lacks a flake or a host: write it as in .#HOST", c.Source)
-		}
-		c.Source = flake
-		c.flakeHost = host
-	}
-	if err := c.checkFlags(flags); err != nil {
-		return err
-	}
-	src, err := c.openSource(ctx)
-	if err != nil && c.needsProject {
-		return adviseName(err)
-	}
-	if err != nil {
-		return err
-	}
-
-	cli, err := open()
-	if err != nil {
-		return err
-	}
-	if err := cli.Require(access.Deploy); err != nil {
-		return err
-	}
-	if c.Backup {
-		if err := checkBackupsEnabled(cli); err != nil {
-			return err
-		}
-	}
-	cli.ExtendTimeout(cmdclient.BuildTimeout)
-	if src.flake != "" {
-		if err := c.readFlake(cli, src); err != nil {
-			return err
-		}
-	}
-	if err := checkProjectName(src.project.Name); err != nil {
-		return err
-	}
-
-	if c.DryRun {
-		return c.deploy(ctx, cli, src, noLock)
-	}
-	return c.deployWithLock(cli, src)
-}
-
-// noLock replaces the id of a lock's session in a dry run.
-const noLock = 0
-
-// deployWithLock deploys while it holds the lock of the project.
-func (c *Cmd) deployWithLock(cli *cmdclient.Client, src *source) error {
-	return cli.WithLock(rollout.Lock(src.project.Name), func(held context.Context, lock uint64) error {
-		return c.deploy(held, cli, src, lock)
-	})
-}
-
 func checkProjectName(name string) error {
 	if name != "" && !rollout.ValidName(name) {
 		return failure.Usagef("the name of the project is %q: use at most 63 letters, digits and hyphens", name)
@@ -180,241 +140,50 @@ func checkProjectName(name string) error {
 	return nil
 }
 
-// deploy plans, asks, gives the cluster what the plan needs, and executes it. lock is the id of the
-// session that holds the lock of the project.
-func (c *Cmd) deploy(ctx context.Context, cli *cmdclient.Client, src *source, lock uint64) error {
-	if err := c.resolve(cli, src); err != nil {
-		return err
-	}
-	plan, description, err := c.propose(cli, src, nil)
+func (c *Cmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
+	d, err := c.open(ctx, flags, open, UpOptions{})
 	if err != nil {
 		return err
 	}
-
-	if c.DryRun {
-		if err := c.previewBuilds(cli, src, plan, description); err != nil {
-			return err
-		}
-	}
-
-	// A plan without changes may have a VM whose derivation the cluster has lost.
-	repairsSource := !c.DryRun && slices.ContainsFunc(plan.Changes(), (*rollout.Change).NeedsSource)
-	if (c.mayChange(src, description) || repairsSource) && c.usesServices() {
-		if err := c.provide(cli, src, plan); err != nil {
-			return err
-		}
-		// The new images may declare volumes, and the cluster may have changed during the question and the builds.
-		plan, description, err = c.propose(cli, src, description)
-		if err != nil {
-			return err
-		}
-	}
-
-	if c.Backup && !c.DryRun {
-		plan, description, err = c.backUp(cli, src, plan, description)
-		if err != nil {
-			return err
-		}
-	}
-
-	if plan.OnlyMovesVolumes() && !c.DryRun {
-		if err := execute(ctx, cli, lock, plan, rollout.New(plan)); err != nil {
-			return err
-		}
-
-		// The first plan has only moved VMs, so that their volumes share a host. The next one can form the pod.
-		plan, description, err = c.propose(cli, src, description)
-		if err != nil {
-			return err
-		}
-		if plan.OnlyMovesVolumes() {
-			what := "the volumes of " + strings.Join(plan.GatheredVMs(), ", ") + " are not on the host of their new pod yet"
-			return &failure.Failure{Code: failure.ExitConflict, What: output.OneLine(what), Next: "repeat the command"}
-		}
-	}
-
-	if src.builtIn != nil && c.mayChange(src, description) {
-		if err := src.builtIn.BeforeChange(); err != nil {
-			return err
-		}
-	}
-	var recordErr error
-	if !c.DryRun {
-		run := rollout.New(plan)
-		if err := execute(ctx, cli, lock, plan, run); err != nil {
-			if run.KeepsNewVersion() && !c.rollback && !c.down {
-				if f := c.recordFiles(cli, src, lock); f != nil {
-					fmt.Fprintf(cli.Err, "Warning: %s.\n", f)
-				}
-			}
-			return err
-		}
-		if plan.MovesDataToTrash() {
-			cli.MentionTrash()
-		}
-		recordErr = cmp.Or(c.recordFiles(cli, src, lock), src.settleEdits(cli, lock))
-	}
-
-	// This comes last, because an interrupted deletion may have left only the copy of the files.
-	if c.lacksProject(description) {
-		return src.noProjectError()
-	}
-	if c.up.oneOff != nil {
-		*c.up.oneOff = OneOff{Plan: plan, Service: src.files.Service(plan.Project.OneOff.Name)}
-		return nil
-	}
-
-	if err := c.printResult(cli, plan, description); err != nil {
-		return err
-	}
-	shortfall := src.shortfall(plan)
-	if c.ExitCode && shortfall != nil {
-		shortfall.Code = failure.ExitWouldChange
-		return shortfall
-	}
-	if c.ExitCode && description.Changes {
-		return failure.ProgramExit(failure.ExitWouldChange)
-	}
-	if err := c.checkCopies(plan, description.Vms); err != nil {
-		return err
-	}
-	if err := c.awaitDomains(cli, plan); err != nil {
-		return err
-	}
-	if shortfall != nil && !c.DryRun {
-		return shortfall
-	}
-	return recordErr
+	return d.run()
 }
 
-// checkCopies returns an error if a deployed VM lacks the copies that --copies or its source asks for. The default number
-// is only a wish.
-func (c *Cmd) checkCopies(plan *rollout.Plan, deployed []*blixardv1.VM) error {
-	if c.DryRun || !c.usesServices() {
-		return nil
+// open checks the flags, reads the source, and connects to the cluster.
+func (c *Cmd) open(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, up UpOptions) (*deployment, error) {
+	if err := cmp.Or(c.checkArgument(), c.checkFlags(flags)); err != nil {
+		return nil, err
 	}
-
-	if tied := plan.TiedInSpiteOfCopies(); tied != nil {
-		return &failure.Failure{
-			Code: failure.ExitPartial,
-			What: "the change is applied, but " + tied.Name + " would not survive the loss of its host in spite of --copies",
-			Why:  output.OneLine("it is tied to its host by " + vmspec.DescribeTies(tied.Ties[:1])),
-			Next: output.OneLine(tied.Ties[0].Advice) + "; or leave the service out of the deploy with --copies",
-		}
-	}
-
-	hasFlag := plan.Options.CopyCount > 1
-	needsCopies := map[string]bool{}
-	for _, group := range plan.Groups {
-		isSelected := group.Spec != nil
-		for _, change := range group.VMs {
-			needsCopies[change.Name] = isSelected && (hasFlag || group.Spec.Copies > 1)
-		}
-	}
-
-	for _, vm := range deployed {
-		if !needsCopies[vm.Name] {
-			continue
-		}
-		if err := cmdclient.CheckCopies(vm); err != nil {
-			return err
-		}
-
-		// Without the flag, a host that is cordoned for a while would fail each deploy.
-		if hasFlag && vmview.HasCopies(vm) && vm.Status.HostLossRisk == string(copies.NoHostFits) {
-			return cmdclient.CopiesFailure(vm.Name, strings.Join(vm.Status.CopyNodes, " or ")+" has its data, but could not run it now")
-		}
-	}
-	return nil
-}
-
-// awaitDomains waits until the selected services that run have their certificates, and answer.
-func (c *Cmd) awaitDomains(cli *cmdclient.Client, plan *rollout.Plan) error {
-	if c.DryRun || !c.usesServices() {
-		return nil
-	}
-
-	var names []string
-	for _, service := range plan.Services() {
-		for _, change := range service.VMs {
-			runs := change.Starts() || change.Before.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
-			if runs && !change.Deletes() && c.selects(service.Name) {
-				for _, domain := range vmspec.AllDomains(change.Spec) {
-					names = append(names, domain.Address())
-				}
-			}
-		}
-	}
-	return cli.AwaitDomains(textOutput(cli), names)
-}
-
-// mayChange reports whether the command may change the cluster. Even a plan without changes may get
-// some, if an image is pulled or built again.
-func (c *Cmd) mayChange(src *source, description *blixardv1.DeployPlan) bool {
-	if c.DryRun {
-		return false
-	}
-	return description.Changes || len(c.refreshedLater(src)) > 0 || c.up.oneOff != nil
-}
-
-// propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs,
-// and needs another confirmation only if its warnings differ.
-func (c *Cmd) propose(cli *cmdclient.Client, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	cli.RenewTimeout(cmdclient.BuildTimeout)
-	plan, description, err := c.plan(cli, src)
+	src, err := c.openSource(ctx, up.Services)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	onlyRunsCommand := c.up.oneOff != nil && !description.Changes && len(description.Warnings) == 0
-	if proto.Equal(description, confirmed) || onlyRunsCommand {
-		return plan, description, nil
-	}
-
-	if confirmed != nil {
-		fmt.Fprintln(textOutput(cli), "The plan, now that the cluster has all "+src.uploadsNoun()+":")
-	}
-	c.printPlan(textOutput(cli), src, description, src.shortfall(plan) == nil)
-	if err := src.firstObstacle(plan); err != nil {
-		return nil, nil, err
-	}
-
-	isConfirmed := confirmed != nil && slices.Equal(description.Warnings, confirmed.Warnings)
-	if c.mayChange(src, description) && !isConfirmed {
-		if err := src.confirm(cli, description); err != nil {
-			return nil, nil, err
+	if src.files != nil {
+		if err := c.selectServices(src.files, up); err != nil {
+			return nil, err
 		}
 	}
-	return plan, description, nil
-}
 
-// printResult prints the VMs after a change, or the plan with its VMs as data. It also warns about blocked ports.
-func (c *Cmd) printResult(cli *cmdclient.Client, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
-	isDeployed := !c.DryRun && !c.down
-	if cli.Format.IsTable() && !isDeployed {
-		return nil
-	}
-
-	project := plan.Project.Name
-	if c.DryRun { // a VM may get the name of the project only with this deploy
-		project = ""
-	}
-	all, err := cli.ListProject(project, freshRead)
+	cli, err := open()
 	if err != nil {
-		return err
+		return nil, err
+	}
+	if err := cli.Require(access.Deploy); err != nil {
+		return nil, err
+	}
+	if c.Backup {
+		if err := checkBackupsEnabled(cli); err != nil {
+			return nil, err
+		}
 	}
 
-	isPlanned := map[string]bool{}
-	for _, change := range plan.Changes() {
-		isPlanned[change.Name] = true
+	cli.ExtendTimeout(cmdclient.BuildTimeout)
+	if src.flake != "" {
+		if err := c.readFlake(cli, src); err != nil {
+			return nil, err
+		}
 	}
-	isOutsidePlan := func(vm *blixardv1.VM) bool { return !isPlanned[vm.Name] }
-	description.Vms = slices.DeleteFunc(all.Vms, isOutsidePlan)
-	if isDeployed {
-		defer cli.WarnAboutFirewalls(description.Vms...) // below the table
+	if err := checkProjectName(src.project.Name); err != nil {
+		return nil, err
 	}
-
-	if cli.Format.IsTable() && !description.Changes {
-		return nil
-	}
-	return cli.Print(description, vmview.Table(description.Vms...))
+	return c.newDeployment(cli, src, up), nil
 }

@@ -20,45 +20,70 @@ import (
 // The cluster keeps the files of a project's last deploy in a secret, from which they get into its backups.
 // The files of the deploy before stay too, because a rollback returns to them.
 
-// recordFiles updates those secrets after a deploy whose changes stay, or a successful rollback or deletion. lock is the
-// session of the deploy. A failure does not affect the VMs.
-func (c *Cmd) recordFiles(cli *cmdclient.Client, src *source, lock uint64) error {
-	if src.project.Name == "" || src.builtIn != nil || c.up.oneOff != nil {
+// recordFiles stores the files of a deploy whose changes stay.
+func recordFiles(cli *cmdclient.Client, src *source, lock uint64) error {
+	if src.builtIn != nil {
+		return nil
+	}
+	return updateFiles(cli, src, lock, func(ctx context.Context, last uint32, stored []*blixardv1.Secret) error {
+		return storeFiles(ctx, cli, src, last, stored)
+	})
+}
+
+// revertFiles deletes the files of the deploy that a rollback has undone. A rollback keeps the number of that deploy.
+func revertFiles(cli *cmdclient.Client, src *source, lock uint64) error {
+	return updateFiles(cli, src, lock, func(ctx context.Context, last uint32, stored []*blixardv1.Secret) error {
+		if len(stored) < 2 || vmspec.FilesNumber(stored[0].Name) != last {
+			return nil
+		}
+		return deleteSecrets(ctx, cli, stored[:1])
+	})
+}
+
+// deleteFiles deletes all files of a deleted project.
+func deleteFiles(cli *cmdclient.Client, src *source, lock uint64) error {
+	return updateFiles(cli, src, lock, func(ctx context.Context, _ uint32, stored []*blixardv1.Secret) error {
+		return deleteSecrets(ctx, cli, stored)
+	})
+}
+
+// A filesUpdate changes the secrets with the files of a project. It gets the results of lastDeploy and fileSecrets.
+type filesUpdate func(ctx context.Context, last uint32, stored []*blixardv1.Secret) error
+
+// updateFiles runs an update in the session that holds the lock of the project. A failure does not affect the VMs.
+func updateFiles(cli *cmdclient.Client, src *source, lock uint64, update filesUpdate) error {
+	project := src.project.Name
+	if project == "" {
 		return nil
 	}
 
 	cli.RenewTimeout(cmdclient.BuildTimeout)
-	if err := c.updateFileSecrets(client.IfSession(cli.Context(), lock), cli, src); err != nil {
-		return &failure.Failure{
-			Code: failure.ExitPartial,
-			What: "the VMs are changed, but the cluster's copy of the project's files is outdated",
-			Why:  output.OneLine(failure.AsFailure(err).What),
-			Next: "repeat the command",
-		}
+	last, err := lastDeploy(cli, project)
+	if err != nil {
+		return outdatedFilesError(err)
+	}
+	stored, err := fileSecrets(cli, project)
+	if err != nil {
+		return outdatedFilesError(err)
+	}
+	if err := update(client.IfSession(cli.Context(), lock), last, stored); err != nil {
+		return outdatedFilesError(err)
 	}
 	return nil
 }
 
-func (c *Cmd) updateFileSecrets(ctx context.Context, cli *cmdclient.Client, src *source) error {
-	project := src.project.Name
-	number, err := lastDeploy(cli, project)
-	if err != nil {
-		return err
+func outdatedFilesError(cause error) error {
+	return &failure.Failure{
+		Code: failure.ExitPartial,
+		What: "the VMs are changed, but the cluster's copy of the project's files is outdated",
+		Why:  output.OneLine(failure.AsFailure(cause).What),
+		Next: "repeat the command",
 	}
-	stored, err := fileSecrets(cli, project)
-	if err != nil {
-		return err
-	}
-	numberOf := func(secret *blixardv1.Secret) uint32 { return vmspec.FilesNumber(secret.Name) }
+}
 
-	// A rollback keeps the number of the deploy that it undoes.
-	if c.rollback {
-		if len(stored) < 2 || numberOf(stored[0]) != number {
-			return nil
-		}
-		return deleteSecrets(ctx, cli, stored[:1])
-	}
-	if c.down || src.files == nil || number == 0 {
+// storeFiles stores the files of the deploy with a number, and deletes all others except those of the deploy before.
+func storeFiles(ctx context.Context, cli *cmdclient.Client, src *source, number uint32, stored []*blixardv1.Secret) error {
+	if src.files == nil || number == 0 {
 		return deleteSecrets(ctx, cli, stored)
 	}
 
@@ -70,10 +95,11 @@ func (c *Cmd) updateFileSecrets(ctx context.Context, cli *cmdclient.Client, src 
 		fmt.Fprintf(cli.Err, "The backups will lack the files of the project, because they have more than %s.\n", output.Bytes(vmspec.MaxSecretBytes))
 		return deleteSecrets(ctx, cli, stored)
 	}
-	if _, err := cli.API.Secret.CreateSecret(ctx, rollout.FilesSecret(project, number, encoded)); err != nil {
+	if _, err := cli.API.Secret.CreateSecret(ctx, rollout.FilesSecret(src.project.Name, number, encoded)); err != nil {
 		return err
 	}
 
+	numberOf := func(secret *blixardv1.Secret) uint32 { return vmspec.FilesNumber(secret.Name) }
 	stored = slices.DeleteFunc(stored, func(secret *blixardv1.Secret) bool { return numberOf(secret) == number })
 	if previous := slices.IndexFunc(stored, func(secret *blixardv1.Secret) bool { return numberOf(secret) < number }); previous >= 0 {
 		stored = slices.Delete(stored, previous, previous+1)

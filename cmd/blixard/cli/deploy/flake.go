@@ -25,29 +25,16 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 	flake := draft.NewFlake(src.flake, c.flakeOptions())
 
 	// Nix copies the flake to its store, which is of no use if no host can build it.
-	if c.usesServices() {
-		if _, err := flake.System(cli, c.Require); err != nil {
-			return err
-		}
+	if _, err := flake.System(cli, c.Require); err != nil {
+		return err
 	}
-
-	named, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: c.Require, OnlySummary: true})
+	existing, err := c.identifyFlake(cli, src, flake)
 	if err != nil {
 		return err
-	}
-	if err := c.nameProject(src, named.Summary.Project); err != nil {
-		return err
-	}
-	existing, err := flakeServices(cli, src.project.Name)
-	if err != nil {
-		return err
-	}
-	if !c.usesServices() {
-		return c.listUnnamed(cli, src, flake, existing)
 	}
 
 	// A VM keeps its definition, and the shares that have become its disks.
-	selection := &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip, Host: c.flakeHost, Deployed: map[string]string{}}
+	selection := &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip, Host: c.flakeHost(), Deployed: map[string]string{}}
 	imports := map[string]*blixardv1.ImportedPaths{}
 	for _, name := range slices.Sorted(maps.Keys(existing)) {
 		vm := existing[name]
@@ -73,7 +60,7 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 	}
 
 	src.project.Skipped = result.Summary.Skipped
-	src.project.Partial = c.flakeHost != ""
+	src.project.Partial = c.flakeHost() != ""
 	var definers []*blixardv1.BrokenConfiguration
 	for _, vm := range existing {
 		definers = append(definers, definingBroken(result, vm))
@@ -94,6 +81,18 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 		}
 	}
 	return nil
+}
+
+// identifyFlake sets the name of a flake's project, and returns the result of flakeServices for it.
+func (c *Cmd) identifyFlake(cli *cmdclient.Client, src *source, flake *draft.Flake) (map[string]*blixardv1.VM, error) {
+	named, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: c.Require, OnlySummary: true})
+	if err != nil {
+		return nil, err
+	}
+	if err := c.nameProject(src, named.Summary.Project); err != nil {
+		return nil, err
+	}
+	return flakeServices(cli, src.project.Name)
 }
 
 func firstLine(text string) string {
@@ -142,9 +141,15 @@ func flakeServices(cli *cmdclient.Client, projectName string) (map[string]*blixa
 	return existing, nil
 }
 
-// listUnnamed adds the services for a deletion or a rollback. The plan finds the VMs of a named project by that name, so
-// only VMs without one need a look at the flake. None is evaluated.
-func (c *Cmd) listUnnamed(cli *cmdclient.Client, src *source, flake *draft.Flake, existing map[string]*blixardv1.VM) error {
+// outlineFlake reads what a deletion or a rollback needs of a flake. The plan finds the VMs of a named project by that
+// name, so only VMs without one are added as services. None is evaluated.
+func (c *Cmd) outlineFlake(cli *cmdclient.Client, src *source) error {
+	flake := draft.NewFlake(src.flake, c.flakeOptions())
+	existing, err := c.identifyFlake(cli, src, flake)
+	if err != nil {
+		return err
+	}
+
 	maps.DeleteFunc(existing, func(_ string, vm *blixardv1.VM) bool { return vm.Project != "" })
 	if len(existing) == 0 {
 		return nil

@@ -20,54 +20,30 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
-// plan returns the plan for a source, and its description.
-func (c *Cmd) plan(cli *cmdclient.Client, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	plan, err := c.planWhenIdle(cli, src)
-	if refusal, ok := errors.AsType[*rollout.Error](err); ok {
-		return nil, nil, &failure.Failure{
-			Code: failure.ExitConflict,
-			What: output.OneLine(refusal.What),
-			Why:  output.OneLine(refusal.Why),
-			Next: output.OneLine(refusal.Next),
-		}
-	}
-	if err != nil {
-		return nil, nil, err
-	}
+// A proposal is a plan with the description that the user sees and confirms.
+type proposal struct {
+	plan        *rollout.Plan
+	description *blixardv1.DeployPlan
+}
 
-	description := deploy.Describe(plan)
-	if src.files != nil && c.usesServices() {
-		description.Paths = src.files.Paths
-		description.Notes = append(description.Notes, src.files.Notes...)
-		description.Warnings = append(description.Warnings, src.files.Warnings...)
-	}
-	if unsent := src.edits.Err(); unsent != nil {
-		description.Notes = append(description.Notes, "No deploy sends this: "+unsent.What+".")
-	}
-	if src.restartsBuiltIn(plan) {
-		description.Warnings = append(description.Warnings, src.builtIn.RestartWarning)
-	}
-	if !cli.NoLocalFiles {
-		warnOfDocker(cli.Context(), plan, description)
-	}
-	for _, name := range c.refreshedLater(src) {
-		note := "The deploy pulls or builds the image of " + name + " again, and updates the service if the image differs."
-		description.Notes = append(description.Notes, note)
-	}
-	return plan, description, nil
+// planNow returns the plan for a project, even if a busy VM blocks it.
+func planNow(cli *cmdclient.Client, project *rollout.Project, options rollout.Options) (*rollout.Plan, error) {
+	plan, err := deploy.Plan(cli.Context(), cli.API, project, options)
+	return plan, explainRefusal(err)
 }
 
 // planWhenIdle repeats a plan while it fails only because of an operation that ends by itself, such as a move or a deletion.
-func (c *Cmd) planWhenIdle(cli *cmdclient.Client, src *source) (*rollout.Plan, error) {
+func planWhenIdle(cli *cmdclient.Client, project *rollout.Project, options rollout.Options) (*rollout.Plan, error) {
 	const patience = 10 * time.Minute // the default time limit of a move
+	cli.RenewTimeout(cmdclient.BuildTimeout)
 	deadline := time.Now().Add(patience)
 
 	shown := ""
 	for {
-		plan, err := deploy.Plan(cli.Context(), cli.API, src.project, c.rolloutOptions(src))
+		plan, err := deploy.Plan(cli.Context(), cli.API, project, options)
 		awaited := deploy.AwaitedOperation(plan, err)
-		if awaited == "" || c.DryRun || time.Now().After(deadline) {
-			return plan, err
+		if awaited == "" || time.Now().After(deadline) {
+			return plan, explainRefusal(err)
 		}
 
 		if awaited != shown {
@@ -76,41 +52,24 @@ func (c *Cmd) planWhenIdle(cli *cmdclient.Client, src *source) (*rollout.Plan, e
 		}
 		select {
 		case <-cli.Context().Done():
-			return plan, err
+			return plan, explainRefusal(err)
 		case <-time.After(time.Second):
 		}
 	}
 }
 
-func (c *Cmd) rolloutOptions(src *source) rollout.Options {
-	options := rollout.Options{
-		Owner:               rollout.Owner{Source: src.origin, Repository: src.repository},
-		Named:               c.Only,
-		Down:                c.down,
-		Rollback:            c.rollback,
-		Backup:              c.Backup,
-		Saved:               src.saved,
-		Prune:               c.Prune,
-		DeleteData:          c.Volumes,
-		Purge:               c.Purge,
-		KeepDirectories:     c.keepsDirectories,
-		StartEnded:          c.up.isCompose || src.builtIn != nil,
-		AllowFailedPrograms: c.up.isCompose && !c.up.Wait,
-		NoDependencies:      c.up.NoDeps,
-		RenewUnnamed:        c.up.RenewAnonVolumes,
-		Reboot:              c.Reboot,
-		NoBootCheck:         !c.BootCheck,
-		AllowFailedUnits:    c.AllowFailedUnits,
-		BootTimeoutMs:       c.BootTimeout.Milliseconds(),
-		ReuseOriginals:      c.Originals(),
+// explainRefusal turns the refusal of a plan into a failure, and returns any other error or nil as it is.
+func explainRefusal(err error) error {
+	refusal, isRefusal := errors.AsType[*rollout.Error](err)
+	if !isRefusal {
+		return err
 	}
-	if c.Copies != nil {
-		options.CopyCount = *c.Copies
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: output.OneLine(refusal.What),
+		Why:  output.OneLine(refusal.Why),
+		Next: output.OneLine(refusal.Next),
 	}
-	if c.DefaultMemory != nil {
-		options.DefaultMemory = rollout.MemoryRange(*c.DefaultMemory)
-	}
-	return options
 }
 
 // firstObstacle returns the error for a plan with a VM that the cluster refuses or has no host for.
@@ -202,11 +161,11 @@ func withPlace(place, message string) string {
 }
 
 // printItems prints a line for each item of a plan, in columns.
-func (c *Cmd) printItems(w io.Writer, src *source, items []*blixardv1.DeployItem) {
+func (p proposal) printItems(w io.Writer, src *source) {
 	const padding = 3
 	var table strings.Builder
 	columns := tabwriter.NewWriter(&table, 0, 0, padding, ' ', 0)
-	for _, item := range items {
+	for _, item := range p.description.Items {
 		isService := vocab.KindOf(item) == vocab.KindService
 		name := item.Name
 		if !isService {
@@ -215,7 +174,7 @@ func (c *Cmd) printItems(w io.Writer, src *source, items []*blixardv1.DeployItem
 
 		state := item.State
 		isRemovedService := isService && vocab.StateOf(item) == vocab.ItemRemoved
-		if isRemovedService && !c.down {
+		if isRemovedService && !p.plan.Options.Down {
 			state = "no longer in the " + src.noun()
 		}
 
@@ -239,53 +198,45 @@ func summarizeDifferences(differences []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(differences[:shown], ", "), len(differences)-shown)
 }
 
-// printPlan prints a plan. isComplete means that the command has no shortfall.
-func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan, isComplete bool) {
-	if c.lacksProject(plan) {
-		return
-	}
-
-	c.printItems(w, src, plan.Items)
-	if c.down && len(plan.Items) == 0 && !c.needsProject {
-		fmt.Fprintf(w, "The cluster has no project %q.\n", src.project.Name)
-	}
-	if !plan.Changes && isComplete {
+// show prints a plan, and returns an error if the cluster can't carry it out.
+func (p proposal) show(cli *cmdclient.Client, src *source) error {
+	w := textOutput(cli)
+	p.printItems(w, src)
+	if !p.description.Changes && src.shortfall(p.plan) == nil {
 		fmt.Fprintln(w, "Nothing to change.")
 	}
 
-	for _, path := range plan.Paths {
+	for _, path := range p.description.Paths {
 		fmt.Fprintln(w, "The deploy reads", output.OneLine(path))
 	}
-	for _, note := range plan.Notes {
+	for _, note := range p.description.Notes {
 		fmt.Fprintln(w, output.OneLine(note))
 	}
-	for _, warning := range plan.Warnings {
+	for _, warning := range p.description.Warnings {
 		fmt.Fprintln(w, "Warning:", output.OneLine(warning))
 	}
+	return src.firstObstacle(p.plan)
 }
 
-// confirm asks on a terminal. Without one, a plan with warnings requires --yes.
-func (c *Cmd) confirm(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
-	if len(plan.Warnings) > 0 && !cli.CanConfirm() {
-		next := "add --yes"
-		if slices.ContainsFunc(plan.Warnings, isEmptyStartWarning) {
-			next = "run the commands in the plan, or add --yes to start without the data"
-		}
-		return &failure.Failure{
-			Code: failure.ExitConflict,
-			What: "the deploy requires a confirmation; nothing was changed",
-			Why:  output.OneLine(strings.Join(plan.Warnings, " ")),
-			Next: next,
-		}
-	}
+// A confirmer returns an error unless the user accepts a plan.
+type confirmer func(*cmdclient.Client, *blixardv1.DeployPlan) error
 
-	switch {
-	case c.down:
-		return cli.Confirm(c.DeletionQuestion("the project " + plan.Project))
-	case c.rollback:
-		return cli.Confirm("Roll back?")
-	case c.Purge:
-		return cli.Confirm("Deploy? The data that the plan deletes are lost permanently.")
+// ask returns the confirmer that asks a question on a terminal. Without one, a plan with warnings requires --yes.
+func ask(question string) confirmer {
+	return func(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
+		if len(plan.Warnings) > 0 && !cli.CanConfirm() {
+			next := "add --yes"
+			if slices.ContainsFunc(plan.Warnings, isEmptyStartWarning) {
+				next = "run the commands in the plan, or add --yes to start without the data"
+			}
+			return &failure.Failure{
+				Code: failure.ExitConflict,
+				What: "the deploy requires a confirmation; nothing was changed",
+				Why:  output.OneLine(strings.Join(plan.Warnings, " ")),
+				Next: next,
+			}
+		}
+
+		return cli.Confirm(question)
 	}
-	return cli.Confirm("Deploy?")
 }

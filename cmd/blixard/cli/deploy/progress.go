@@ -60,6 +60,9 @@ func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *roll
 	err := deploy.Execute(ctx, cli.Client, lock, run, observer)
 	observer.line.Clear()
 	if err == nil {
+		if plan.MovesDataToTrash() && !plan.OnlyMovesVolumes() {
+			cli.MentionTrash()
+		}
 		return nil
 	}
 

@@ -47,7 +47,7 @@ func incompleteRollbackError(plan *rollout.Plan) *failure.Failure {
 // mayLackVM reports whether a broken configuration may hide a VM that the user wants. A host that has defined a deployed
 // VM does not count, because checkBroken has then made the user skip that VM.
 func (c *Cmd) mayLackVM(broken *blixardv1.BrokenConfiguration, definers []*blixardv1.BrokenConfiguration) bool {
-	isWanted := c.flakeHost == "" && c.selects(broken.Name)
+	isWanted := c.flakeHost() == "" && c.selects(broken.Name)
 	return broken.MayHaveVms && isWanted && !slices.Contains(definers, broken)
 }
 

@@ -45,10 +45,6 @@ type source struct {
 	// edits compares the local directories with their volumes.
 	edits   project.Edits
 	builtIn *BuiltIn // or nil
-	// saved has the ids of the backups that --backup has made, by the names of their VMs.
-	saved map[string]string
-	// confirm returns an error unless the user accepts a plan.
-	confirm func(*cmdclient.Client, *blixardv1.DeployPlan) error
 }
 
 func (src *source) noun() string {
@@ -72,10 +68,10 @@ func (c *Cmd) findFiles() ([]string, error) {
 		return c.File, nil
 	}
 
-	path := cmp.Or(c.Source, ".")
+	path := cmp.Or(c.location(), ".")
 	info, err := os.Stat(path)
 	if err == nil {
-		if info.IsDir() && c.flakeHost != "" {
+		if info.IsDir() && c.flakeHost() != "" {
 			return []string{filepath.Join(path, flakeFile)}, nil
 		}
 		if info.IsDir() {
@@ -139,14 +135,9 @@ func findInDirectory(dir string) ([]string, error) {
 	}
 }
 
-// openSource finds the source, and reads it as far as that needs no cluster.
-func (c *Cmd) openSource(ctx context.Context) (*source, error) {
-	src := &source{project: &rollout.Project{Name: c.Project}, confirm: c.confirm}
-	namesOnlyProject := c.Project != "" && c.Source == "" && len(c.File) == 0
-	if namesOnlyProject && !c.usesServices() {
-		return src, nil
-	}
-
+// openSource finds the source, and reads it as far as that needs no cluster. The user has named some services, or none.
+func (c *Cmd) openSource(ctx context.Context, named []string) (*source, error) {
+	src := &source{project: &rollout.Project{Name: c.Project}}
 	files, err := c.findFiles()
 	if err != nil {
 		return nil, err
@@ -158,7 +149,7 @@ func (c *Cmd) openSource(ctx context.Context) (*source, error) {
 		err = c.openFlake(src, files)
 		src.repository = repositoryOf(ctx, src.origin)
 	} else {
-		err = c.loadFiles(ctx, src, files)
+		err = c.loadFiles(ctx, src, files, named)
 	}
 	if err != nil {
 		return nil, err
@@ -170,13 +161,13 @@ func (c *Cmd) openSource(ctx context.Context) (*source, error) {
 func (c *Cmd) openFlake(src *source, files []string) error {
 	switch len(files) {
 	case 0:
-		src.flake = c.Source
-		src.origin, _, _ = strings.Cut(c.Source, "?")
-		if local, isLocal := nixflake.ParseLocalRef(c.Source); isLocal {
+		src.flake = c.location()
+		src.origin, _, _ = strings.Cut(c.location(), "?")
+		if local, isLocal := nixflake.ParseLocalRef(c.location()); isLocal {
 			query, _ := url.ParseQuery(local.Query) // Nix reports an error
 			src.origin = filepath.Join(project.RealPath(local.Path), query.Get("dir"), flakeFile)
 		} else if !strings.Contains(src.origin, ":") {
-			return failure.Usagef("%s is neither a directory nor a remote flake: write a directory as ./%[1]s", c.Source)
+			return failure.Usagef("%s is neither a directory nor a remote flake: write a directory as ./%[1]s", c.location())
 		}
 	case 1:
 		src.flake = project.RealPath(filepath.Dir(files[0]))
@@ -216,10 +207,10 @@ func repositoryOf(ctx context.Context, origin string) string {
 var forgeRepository = regexp.MustCompile(`^(github|gitlab|sourcehut):[^/]+/[^/]+`)
 
 // loadFiles reads compose files or spec files into src.
-func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error {
+func (c *Cmd) loadFiles(ctx context.Context, src *source, files, named []string) error {
 	isSpec := project.IsSpecFile(files[0])
 	hasFlagForNixOS := c.BuildHere || !c.BootCheck // a spec file may have such guests
-	if c.TakeOver != "" || c.flakeHost != "" || (hasFlagForNixOS && !isSpec) {
+	if c.TakeOver != "" || c.flakeHost() != "" || (hasFlagForNixOS && !isSpec) {
 		return failure.Usagef("#HOST, --build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
 	}
 
@@ -233,7 +224,7 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 		Files:      files,
 		Name:       c.Project,
 		Profiles:   c.Profile,
-		Services:   slices.Concat(c.up.Services, c.Only),
+		Services:   slices.Concat(named, c.Only),
 		EnvFiles:   c.EnvFile,
 		AllowPaths: c.AllowPath,
 	})
@@ -242,7 +233,7 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error 
 	}
 	src.files = loaded
 	src.project = deploy.ProjectOf(loaded)
-	return c.selectServices(loaded)
+	return nil
 }
 
 // selects reports whether --only and --skip include a service.
@@ -252,40 +243,35 @@ func (c *Cmd) selects(name string) bool {
 }
 
 // resolve completes the project with what depends on the cluster, and applies --only, --skip and --require.
-func (c *Cmd) resolve(cli *cmdclient.Client, src *source) error {
-	if c.rollback {
-		return src.checkHasVMs(cli)
-	}
-	if c.down {
-		return nil
-	}
+func (d *deployment) resolve() error {
+	src := d.src
 	if err := src.checkReservedNames(); err != nil {
 		return err
 	}
 
-	existing, err := deployedServices(cli, src.project.Name)
+	existing, err := deployedServices(d.cli, src.project.Name)
 	if err != nil {
 		return err
 	}
 	names := src.serviceNames(existing)
-	if len(c.up.Services) > 0 { // as in Compose, the orphans are not skipped
+	if len(d.up.Services) > 0 { // as in Compose, the orphans are not skipped
 		names = src.serviceNames(nil)
 	}
-	if err := c.checkSelection(src, names); err != nil {
+	if err := d.checkSelection(src, names); err != nil {
 		return err
 	}
 
 	for _, service := range src.project.Services {
-		proto.Merge(service.Spec, &blixardv1.VMSpec{Require: c.Require})
+		proto.Merge(service.Spec, &blixardv1.VMSpec{Require: d.Require})
 	}
 	if src.files != nil {
-		if err := c.resolveFiles(cli, src, existing); err != nil {
+		if err := d.resolveFiles(existing); err != nil {
 			return err
 		}
 	}
 
-	src.project.Skipped = c.skippedServices(src, names, existing)
-	c.up.applyTo(src.project)
+	src.project.Skipped = d.skippedServices(src, names, existing)
+	d.up.applyTo(src.project)
 	return nil
 }
 
@@ -388,43 +374,43 @@ func (c *Cmd) checkSelection(src *source, services []string) error {
 }
 
 // resolveFiles makes the selected services of compose files or spec files the project, with complete specs.
-func (c *Cmd) resolveFiles(cli *cmdclient.Client, src *source, existing map[string]*blixardv1.VM) error {
-	files := src.files
-	files.Select(c.selects)
-	evaluated, err := c.evaluateFlakesOfFiles(cli, src, existing)
+func (d *deployment) resolveFiles(existing map[string]*blixardv1.VM) error {
+	files := d.src.files
+	files.Select(d.selects)
+	evaluated, err := d.evaluateFlakesOfFiles(d.cli, d.src, existing)
 	if err != nil {
 		return err
 	}
-	if err := project.Resolve(cli, files, existing, c.imageOptions(), &src.edits); err != nil {
+	if err := project.Resolve(d.cli, files, existing, d.imageOptions(), &d.src.edits); err != nil {
 		return err
 	}
-	if c.IgnoreEdits {
-		src.edits.Ignore()
+	if d.IgnoreEdits {
+		d.src.edits.Ignore()
 	}
-	src.edits.Verify(cli, existing)
+	d.src.edits.Verify(d.cli, existing)
 
 	// With --pull, the images come before the plan, because it must show a moved tag. A build runs the
 	// project's commands on this machine, so it waits for the question.
-	if c.Pull {
-		if err := project.PullAhead(cli, files, c.imageOptions()); err != nil {
+	if d.Pull {
+		if err := project.PullAhead(d.cli, files, d.imageOptions()); err != nil {
 			return err
 		}
 	}
 
-	src.project = deploy.ProjectOf(files)
-	for _, service := range src.project.Services {
+	d.src.project = deploy.ProjectOf(files)
+	for _, service := range d.src.project.Services {
 		service.BuildInputs = evaluated[service.Name].GetBuildInputs()
 		service.WithoutPreStart = evaluated[service.Name].GetWithoutPreStart()
 	}
 	return nil
 }
 
-func (c *Cmd) imageOptions() project.ImageOptions {
-	options := c.up.Images
-	if c.Build {
+func (d *deployment) imageOptions() project.ImageOptions {
+	options := d.up.Images
+	if d.Build {
 		options.Build = project.BuildAlways
 	}
-	if c.Pull {
+	if d.Pull {
 		options.Pull = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
 		options.PullBases = true
 	}
@@ -433,13 +419,13 @@ func (c *Cmd) imageOptions() project.ImageOptions {
 
 // refreshedLater returns the services whose images each deploy pulls or builds again. That happens
 // after the question, so the first plan can't show the result.
-func (c *Cmd) refreshedLater(src *source) (names []string) {
-	if src.files == nil || !c.usesServices() {
+func (d *deployment) refreshedLater() (names []string) {
+	if d.src.files == nil {
 		return nil
 	}
 
-	images := c.imageOptions()
-	for _, service := range src.files.Services {
+	images := d.imageOptions()
+	for _, service := range d.src.files.Services {
 		getsNewBases := images.PullBases && service.Build != nil
 		if images.ForcesPull(service) || images.ForcesBuild(service) || getsNewBases {
 			names = append(names, service.Name)
@@ -449,11 +435,11 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 }
 
 // provide gives the cluster the images, files and builds of a plan.
-func (c *Cmd) provide(cli *cmdclient.Client, src *source, plan *rollout.Plan) error {
-	if src.files != nil {
-		if err := project.Provide(cli, src.files, c.imageOptions()); err != nil {
+func (d *deployment) provide(plan *rollout.Plan) error {
+	if d.src.files != nil {
+		if err := project.Provide(d.cli, d.src.files, d.imageOptions()); err != nil {
 			return err
 		}
 	}
-	return provideFlakes(cli, src, plan)
+	return provideFlakes(d.cli, d.src, plan)
 }

@@ -1,21 +1,15 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
-	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
-
-// Default returns the command without flags.
-func Default() *Cmd { return &Cmd{BootFlags: BootFlags{BootCheck: true, BootTimeout: 5 * time.Minute}} }
 
 // UpOptions are the choices of 'docker compose up' that 'blixard deploy' lacks.
 type UpOptions struct {
@@ -30,73 +24,42 @@ type UpOptions struct {
 	Wait bool
 	// NeedsVM means that a one-off command can't run in a pod.
 	NeedsVM bool
-
-	isCompose bool
-	// oneOff gets the result, if the only service is prepared instead of deployed.
-	oneOff *OneOff
 }
 
 // Up deploys compose files, and also starts the services that were stopped or have ended.
 func (c *Cmd) Up(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, o UpOptions) error {
-	c.up = o
-	c.up.isCompose = true
-	return c.Run(ctx, flags, open)
-}
-
-// DownOptions are the flags of 'blixard project delete' that [Down] supports.
-type DownOptions struct{ Volumes, Purge bool }
-
-// Down deletes a project as Compose does, without reading its files. file is the first of them, or empty.
-func Down(cli *cmdclient.Client, name, file string, o DownOptions) error {
-	c := Default()
-	c.down = true
-	c.Volumes = o.Volumes
-	c.Purge = o.Purge
-	c.keepsDirectories = true
-	if err := cmp.Or(c.checkFlags(cli.Flags), checkProjectName(name)); err != nil {
+	d, err := c.openCompose(ctx, flags, open, o)
+	if err != nil {
 		return err
 	}
-
-	src := &source{project: &rollout.Project{Name: name}, confirm: c.confirm}
-	if file != "" {
-		src.origin = project.RealPath(file)
-	}
-	if err := cli.Require(access.Deploy); err != nil {
-		return err
-	}
-	cli.ExtendTimeout(cmdclient.BuildTimeout)
-	return c.deployWithLock(cli, src)
+	return d.run()
 }
 
-// OneOff is a service whose needs are deployed. The plan has its spec.
-type OneOff struct {
-	Plan    *rollout.Plan
-	Service *specfile.Service
-}
+// openCompose returns a deployment that follows the rules of Compose.
+func (c *Cmd) openCompose(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, o UpOptions) (*deployment, error) {
+	d, err := c.open(ctx, flags, open, o)
+	if err != nil {
+		return nil, err
+	}
 
-// PrepareOneOff deploys all that one service needs, but not that service.
-// Standard output is left to the command that follows.
-func (c *Cmd) PrepareOneOff(cli *cmdclient.Client, o UpOptions) (*OneOff, error) {
-	stdout := cli.Out
-	cli.Out = cli.Err
-	defer func() { cli.Out = stdout }()
-
-	o.oneOff = &OneOff{}
-	err := c.Up(cli.CommandContext(), cli.Flags, func() (*cmdclient.Client, error) { return cli, nil }, o)
-	return o.oneOff, err
+	d.options.StartEnded = true
+	d.options.AllowFailedPrograms = !o.Wait
+	d.options.NoDependencies = o.NoDeps
+	d.options.RenewUnnamed = o.RenewAnonVolumes
+	return d, nil
 }
 
 // selectServices applies UpOptions.Scale, and turns UpOptions.Services into --only.
-func (c *Cmd) selectServices(files *specfile.Project) error {
-	if err := project.CheckServices(files, slices.AppendSeq(slices.Clone(c.up.Services), maps.Keys(c.up.Scale))); err != nil {
+func (c *Cmd) selectServices(files *specfile.Project, o UpOptions) error {
+	if err := project.CheckServices(files, slices.AppendSeq(slices.Clone(o.Services), maps.Keys(o.Scale))); err != nil {
 		return err
 	}
-	for name, replicas := range c.up.Scale {
+	for name, replicas := range o.Scale {
 		files.Service(name).Replicas = &replicas
 	}
 
-	wanted := slices.Clone(c.up.Services)
-	for i := 0; i < len(wanted) && !c.up.NoDeps; i++ {
+	wanted := slices.Clone(o.Services)
+	for i := 0; i < len(wanted) && !o.NoDeps; i++ {
 		for _, dependency := range files.Service(wanted[i]).DependsOn {
 			if !slices.Contains(wanted, dependency.Service) {
 				wanted = append(wanted, dependency.Service)
@@ -107,21 +70,15 @@ func (c *Cmd) selectServices(files *specfile.Project) error {
 	return nil
 }
 
-// applyTo sets when the services of a project are recreated, and takes out that of a one-off command.
+// applyTo sets when the services of a project are recreated.
 func (o UpOptions) applyTo(p *rollout.Project) {
 	for _, service := range p.Services {
 		isNamed := len(o.Services) == 0 || slices.Contains(o.Services, service.Name)
 		switch {
-		case isNamed && o.oneOff != nil:
-			p.OneOff = service
-			p.OneOffNeedsVM = o.NeedsVM
-			p.Unselected = append(p.Unselected, service)
-			p.Skipped = append(p.Skipped, service.Name)
 		case isNamed && (o.ForceRecreate || o.RenewAnonVolumes):
 			service.Recreate = rollout.RecreateAlways
 		case o.NoRecreate:
 			service.Recreate = rollout.RecreateNever
 		}
 	}
-	p.Services = slices.DeleteFunc(p.Services, func(service *rollout.Service) bool { return service == p.OneOff })
 }

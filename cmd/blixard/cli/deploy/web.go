@@ -17,25 +17,51 @@ import (
 // WebDeployer runs 'blixard deploy' for the web console.
 type WebDeployer struct{ Client *cmdclient.Client }
 
-// Plan returns the plan of --dry-run.
-func (d WebDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {
+// Plan returns the plan of --dry-run, which shows a busy VM at once.
+func (d WebDeployer) Plan(ctx context.Context, requested *webv1.Source) (*webv1.PlanDeployResponse, error) {
 	cli, end := d.Client.ForWeb(ctx, io.Discard)
 	defer end()
 
-	cmd, src, err := commandFor(ctx, pasted)
-	if err != nil {
-		return nil, cmdclient.WebError(err)
+	if requested.GetRollbackOf() != 0 {
+		response, err := planRequestedRollback(cli, requested)
+		return response, cmdclient.WebError(err)
 	}
-	if err := cmd.resolve(cli, src); err != nil {
-		return nil, cmdclient.WebError(err)
-	}
+	response, err := planPasted(ctx, cli, requested)
+	return response, cmdclient.WebError(err)
+}
 
-	cmd.DryRun = true // the page shows a busy VM at once
-	plan, description, err := cmd.plan(cli, src)
+func planPasted(ctx context.Context, cli *cmdclient.Client, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {
+	d, err := openPasted(ctx, cli, pasted)
 	if err != nil {
-		return nil, cmdclient.WebError(err)
+		return nil, err
 	}
-	return &webv1.PlanDeployResponse{Plan: description, Obstacle: cmdclient.WebDetail(src.firstObstacle(plan))}, nil
+	if err := d.resolve(); err != nil {
+		return nil, err
+	}
+	plan, err := planNow(cli, d.src.project, d.options)
+	if err != nil {
+		return nil, err
+	}
+	return d.describe(plan).forWeb(d.src), nil
+}
+
+func planRequestedRollback(cli *cmdclient.Client, requested *webv1.Source) (*webv1.PlanDeployResponse, error) {
+	r, err := openRequestedRollback(cli, requested)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.src.checkHasVMs(cli); err != nil {
+		return nil, err
+	}
+	plan, err := planNow(cli, r.src.project, r.options)
+	if err != nil {
+		return nil, err
+	}
+	return describeWhole(cli, plan).forWeb(r.src), nil
+}
+
+func (p proposal) forWeb(src *source) *webv1.PlanDeployResponse {
+	return &webv1.PlanDeployResponse{Plan: p.description, Obstacle: cmdclient.WebDetail(src.firstObstacle(p.plan))}
 }
 
 // Deploy executes the accepted plan.
@@ -43,26 +69,37 @@ func (d WebDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error {
 	cli, end := d.Client.ForWeb(d.Client.CommandContext(), output)
 	defer end()
 
-	cmd, src, err := commandFor(cli.Context(), req.Source)
-	if err != nil {
-		return cmdclient.WebError(err)
+	if req.Source.GetRollbackOf() != 0 {
+		return cmdclient.WebError(runRequestedRollback(cli, req))
 	}
-	src.confirm = func(_ *cmdclient.Client, plan *blixardv1.DeployPlan) error {
+	return cmdclient.WebError(deployPasted(cli, req))
+}
+
+func deployPasted(cli *cmdclient.Client, req *webv1.DeployRequest) error {
+	d, err := openPasted(cli.Context(), cli, req.Source)
+	if err != nil {
+		return err
+	}
+	d.confirm = func(_ *cmdclient.Client, plan *blixardv1.DeployPlan) error { return checkAccepted(plan, req.Accepted) }
+	return d.deploy()
+}
+
+func runRequestedRollback(cli *cmdclient.Client, req *webv1.DeployRequest) error {
+	r, err := openRequestedRollback(cli, req.Source)
+	if err != nil {
+		return err
+	}
+	return r.run(func(_ *cmdclient.Client, plan *blixardv1.DeployPlan) error {
 		if err := checkLastDeploy(cli, req.Source); err != nil {
 			return err
 		}
 		return checkAccepted(plan, req.Accepted)
-	}
-	return cmdclient.WebError(cmd.deployWithLock(cli, src))
+	})
 }
 
 // checkLastDeploy returns an error if a rollback would undo a later deploy than the user has seen. The plans of the two
 // may be equal, because they leave out the values of variables.
 func checkLastDeploy(cli *cmdclient.Client, requested *webv1.Source) error {
-	if requested.GetRollbackOf() == 0 {
-		return nil
-	}
-
 	list, err := cli.ListProject(requested.Project, freshRead)
 	if err != nil {
 		return err
@@ -98,22 +135,17 @@ func isSameChange(a, b *blixardv1.DeployItem) bool {
 	return a.Kind == b.Kind && a.Name == b.Name && a.State == b.State && a.Digest == b.Digest
 }
 
-// commandFor returns the command and the source for a request of the page.
-func commandFor(ctx context.Context, requested *webv1.Source) (*Cmd, *source, error) {
-	cmd := Default()
-	if requested.GetRollbackOf() == 0 {
-		src, err := openPasted(ctx, requested)
-		return cmd, src, err
-	}
-
+func openRequestedRollback(cli *cmdclient.Client, requested *webv1.Source) (*rollback, error) {
 	if requested.Project == "" {
-		return nil, nil, failure.Usagef("a rollback requires the name of a project")
+		return nil, failure.Usagef("a rollback requires the name of a project")
 	}
-	cmd.rollback = true
-	return cmd, &source{project: &rollout.Project{Name: requested.Project}}, checkProjectName(requested.Project)
+	if err := checkProjectName(requested.Project); err != nil {
+		return nil, err
+	}
+	return newRollback(cli, sourceWithName(requested.Project), defaultBootFlags()), nil
 }
 
-func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {
+func openPasted(ctx context.Context, cli *cmdclient.Client, pasted *webv1.Source) (*deployment, error) {
 	files, err := project.LoadPasted(ctx, pasted.GetText(), pasted.GetCompose(), pasted.GetProject())
 	if err != nil {
 		return nil, err
@@ -121,5 +153,6 @@ func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {
 	if err := checkProjectName(files.Name); err != nil {
 		return nil, err
 	}
-	return &source{project: deploy.ProjectOf(files), files: files, origin: "the web console"}, nil
+	src := &source{project: deploy.ProjectOf(files), files: files, origin: "the web console"}
+	return Default().newDeployment(cli, src, UpOptions{}), nil
 }

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -9,7 +10,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/rpc/deploy"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
 // ProjectArgs select a deployed project as a whole. A source is accepted too, because a flake may give its project no name.
@@ -25,57 +28,79 @@ func (ProjectArgs) LocalNode() cmdclient.Demand {
 	return cmdclient.Demand{Policy: cmdclient.StartIfExists}
 }
 
-// run runs a deletion or a rollback for the project.
-func (a ProjectArgs) run(ctx context.Context, c *Cmd, flags *cmdclient.Flags, open cmdclient.Opener) error {
-	switch {
-	case a.Project == "": // as from an unset variable, which must not select the working directory
-		return failure.Usagef("the name of the project is empty")
-	case strings.Contains(a.Project, "#"):
-		return failure.Usagef("the command applies to the whole flake: remove the part from # in %s", a.Project)
-	case strings.ContainsAny(a.Project, "./:"): // no name has these
-		c.Source = a.Project
-	default:
-		if err := a.CheckUnused(); err != nil {
-			return err
-		}
-		c.Project = a.Project
+// open finds the project, and connects to the cluster.
+func (a ProjectArgs) open(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener, boot BootFlags) (*cmdclient.Client, *source, error) {
+	c, err := a.asDeployFlags(boot)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := cmp.Or(c.checkArgument(), c.checkFlags(flags)); err != nil {
+		return nil, nil, err
 	}
 
-	c.DryRun = a.DryRun
-	c.Nix = a.Nix
-	c.NixFlags = a.NixFlags
-	c.needsProject = true
-	return c.Run(ctx, flags, open)
+	src := sourceWithName(c.Project)
+	if c.Source != "" {
+		src, err = c.openSource(ctx, nil)
+		if err != nil {
+			return nil, nil, adviseName(err)
+		}
+	}
+
+	cli, err := open()
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := cli.Require(access.Deploy); err != nil {
+		return nil, nil, err
+	}
+
+	cli.ExtendTimeout(cmdclient.BuildTimeout)
+	if src.flake != "" {
+		if err := c.outlineFlake(cli, src); err != nil {
+			return nil, nil, err
+		}
+	}
+	return cli, src, checkProjectName(src.project.Name)
 }
 
-// DeleteCmd is 'blixard project delete'.
-type DeleteCmd struct {
-	ProjectArgs
-	Volumes bool `short:"v" help:"Also delete the project's volumes, including the copies of its directories, and the disks of its VMs."`
-	cmdclient.PurgeFlag
+// asDeployFlags returns the flags with which a deploy would find the same project.
+func (a ProjectArgs) asDeployFlags(boot BootFlags) (*Cmd, error) {
+	c := &Cmd{Nix: a.Nix, NixFlags: a.NixFlags, BootFlags: boot}
+	switch {
+	case a.Project == "": // as from an unset variable, which must not select the working directory
+		return nil, failure.Usagef("the name of the project is empty")
+	case strings.Contains(a.Project, "#"):
+		return nil, failure.Usagef("the command applies to the whole flake: remove the part from # in %s", a.Project)
+	case strings.ContainsAny(a.Project, "./:"): // no name has these
+		c.Source = a.Project
+		return c, nil
+	}
+
+	c.Project = a.Project
+	return c, a.CheckUnused()
 }
 
-func (d *DeleteCmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
-	c := Default()
-	c.down = true
-	c.Volumes = d.Volumes
-	c.Purge = d.Purge
-	return d.run(ctx, c, flags, open)
+// sourceWithName returns the source of a project whose files are not read.
+func sourceWithName(name string) *source { return &source{project: &rollout.Project{Name: name}} }
+
+// describeWhole describes the plan of a deletion or a rollback, for which the contents of the source don't matter.
+func describeWhole(cli *cmdclient.Client, plan *rollout.Plan) proposal {
+	description := deploy.Describe(plan)
+	if !cli.NoLocalFiles {
+		warnOfDocker(cli.Context(), plan, description)
+	}
+	return proposal{plan, description}
 }
 
-// RollbackCmd is 'blixard project rollback'.
-type RollbackCmd struct {
-	ProjectArgs
-	BootFlags
-	cmdclient.ReuseFlag
-}
-
-func (r *RollbackCmd) Run(ctx context.Context, flags *cmdclient.Flags, open cmdclient.Opener) error {
-	c := Default()
-	c.rollback = true
-	c.BootFlags = r.BootFlags
-	c.ReuseFlag = r.ReuseFlag
-	return r.run(ctx, c, flags, open)
+// offer prints the plan of a deletion or a rollback, and has the user confirm its changes.
+func (p proposal) offer(cli *cmdclient.Client, src *source, confirm confirmer) error {
+	if err := p.show(cli, src); err != nil {
+		return err
+	}
+	if !p.description.Changes {
+		return nil
+	}
+	return confirm(cli, p.description)
 }
 
 const listAdvice = "use a name from 'blixard project list'"
@@ -85,23 +110,6 @@ func adviseName(err error) error {
 	advised := *failure.AsFailure(err)
 	advised.Next = listAdvice
 	return &advised
-}
-
-// lacksProject reports whether the command requires a project, and its plan has found neither a VM nor anything else of it.
-func (c *Cmd) lacksProject(plan *blixardv1.DeployPlan) bool {
-	return c.needsProject && len(plan.Items) == 0 && len(plan.Notes) == 0
-}
-
-// checkHasVMs returns an error unless the cluster has a VM of the project. A flake without a name has them as its services.
-func (src *source) checkHasVMs(cli *cmdclient.Client) error {
-	deployed, err := deployedServices(cli, src.project.Name)
-	if err != nil {
-		return err
-	}
-	if len(deployed) == 0 && len(src.project.Services) == 0 {
-		return src.noProjectError()
-	}
-	return nil
 }
 
 func (src *source) noProjectError() error {

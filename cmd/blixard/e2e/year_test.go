@@ -137,11 +137,7 @@ func (y *year) rebootHost() {
 	y.shutDown(host)
 	host.Stop()
 	host.Lose()
-
-	bootID := filepath.Join(y.t.TempDir(), "boot_id")
-	putFile(y.t, bootID, string(orPanic(os.ReadFile("/proc/sys/kernel/random/uuid"))))
-	host.Wrapper = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"`, bootID}
-	host.Start().Await()
+	host.startWithNewBootID()
 	y.AwaitReady()
 	y.Await("app", bootTimeout, "runs again", func(vm *logv1.VM, _ string) bool { return vm.Status.Reason == "Running" })
 }

@@ -6,7 +6,7 @@ var (
 		Name:     "GuestOfOldCluster",
 		Excuses:  "A guest runs without a placement, on a machine that has not rejoined the restored cluster.",
 		Page:     "spec/restore.md",
-		Sentence: "A VM of the backup may still run on any machine of the old cluster, including one that joined later.",
+		Sentence: "A VM that the backup lists may still be running on any machine of the old cluster, even on a machine that joined after the backup.",
 	})
 	FencedGuest = add(Exemption{
 		Name:     "FencedGuest",
@@ -24,459 +24,471 @@ var (
 		Name:     "KillAfterFence",
 		Excuses:  "A host kills a suspended guest that should run, without a grace period.",
 		Page:     "spec/leases.md",
-		Sentence: "the host returns after its fence | The suspended instances are killed.",
+		Sentence: "a host returns after the leader has fenced it | The host kills its suspended VMs.",
 	})
 	StrandedHost = add(Exemption{
 		Name:     "StrandedHost",
 		Excuses:  "A healed host gets no lease until an operator rejoins it.",
 		Page:     "spec/cluster.md",
-		Sentence: "A host accepts only the servers that it has stored.",
+		Sentence: "A host trusts only the servers in its own stored list of servers.",
 	})
 	ServerOfLastGrant = add(Exemption{
-		Name:     "ServerOfLastGrant",
-		Excuses:  "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
-		Page:     "spec/security.md",
-		Sentence: "A host has no state, so it accepts the servers in its last Grant, and other nodes only with a ticket.",
+		Name:    "ServerOfLastGrant",
+		Excuses: "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
+		Page:    "spec/security.md",
+		Sentence: "A host therefore trusts the servers that its last [lease](leases.md) renewal listed, and admits other nodes only with a [ticket](#tickets).",
 	})
 	RenewalAfterQuorumStop = add(Exemption{
 		Name:    "RenewalAfterQuorumStop",
 		Excuses: "A planned stop of the quorum suspends a guest of another host, because the renewal interval is longer than the voter waits.",
 		Page:    "spec/leases.md",
-		Sentence: "The voter waits until each responding host has reported that, which takes about one renewal. " +
-			"It waits at most 5 s, and at most 3 s without a leader.",
+		Sentence: "the voter waits until each responding host has confirmed that it holds the lease of 30 s, which takes about one renewal interval. The " +
+			"voter waits at most 5 s, or at most 3 s if there is no leader.",
 	})
 	HostWithoutGrants = add(Exemption{
 		Name:     "HostWithoutGrants",
 		Excuses:  "A host whose lease has ended is suspect, although its heartbeats arrive.",
 		Page:     "spec/cluster.md",
-		Sentence: "`Unreachable,NoLease` means that the host reaches the servers, but their answers don't reach it.",
+		Sentence: "The node status `Unreachable,NoLease` means that the host's messages reach the servers, but the servers' answers don't reach the host.",
 	})
 	StopWithLostHost = add(Exemption{
 		Name:     "StopWithLostHost",
 		Excuses:  "A VM is stopped without a request, because the host with its data was removed as lost.",
 		Page:     "spec/cluster.md",
-		Sentence: "VMs with data stay stopped, because their disks are lost.",
+		Sentence: "VMs whose data were on the removed machine stay stopped, because their disks are lost.",
 	})
 	DisplacedAnswer = add(Exemption{
 		Name:     "DisplacedAnswer",
 		Excuses:  "A request id expires early, because the cluster has too many answers.",
 		Page:     "spec/requests.md",
-		Sentence: "Above that number, the user with the most answers loses the oldest.",
+		Sentence: "Above that limit, the cluster forgets the oldest answer of the user for whom it stores the most answers.",
 	})
 	DroppedEvent = add(Exemption{
 		Name:     "DroppedEvent",
 		Excuses:  "The replacement of a disk has no event, because a limit has dropped the event at once.",
 		Page:     "spec/promises.md",
-		Sentence: "The log and the events have a limited size.",
+		Sentence: "The servers' Raft log and the cluster's list of events are limited in size.",
 	})
 	MissingDisk = add(Exemption{
 		Name:     "MissingDisk",
 		Excuses:  "A VM that should run stays down in a healed cluster, because a fault has taken its data.",
 		Page:     "spec/promises.md",
-		Sentence: "A missing disk or volume is never replaced by an empty one without a request.",
+		Sentence: "Blixard never replaces a missing disk or volume with an empty one unless a user requests that.",
 	})
 	DependencyTimesOut = add(Exemption{
 		Name:     "DependencyTimesOut",
 		Excuses:  "A VM starts before its dependency is healthy.",
 		Page:     "spec/dependencies.md",
-		Sentence: "For all others, including an unhealthy one and one on a lost host, the VM waits up to 5 minutes.",
+		Sentence: "A VM waits up to 5 minutes for any dependency that the list above doesn't exclude, even for one that is unhealthy or on a lost host.",
 	})
 	HungHolder = add(Exemption{
 		Name:     "HungHolder",
 		Excuses:  "A paused host loses its floating address.",
 		Page:     "spec/networks.md",
-		Sentence: "the holder hangs or sleeps | Its kernel removes the address after 10 s.",
+		Sentence: "the holder hangs or sleeps | The holder's kernel removes the address from its interface after 10 s.",
 	})
 	HolderOfOldCluster = add(Exemption{
-		Name:     "HolderOfOldCluster",
-		Excuses:  "A restored cluster leaves a floating address on a host that is not ready.",
-		Page:     "spec/networks.md",
-		Sentence: "The holder keeps the address until it rejoins or is confirmed to be off, because only old hosts reach the VMs that still run.",
+		Name:    "HolderOfOldCluster",
+		Excuses: "A restored cluster leaves a floating address on a host that is not ready.",
+		Page:    "spec/networks.md",
+		Sentence: "The holder keeps the address until it rejoins or you confirm that it is off, because only the hosts of the old cluster can reach the " +
+			"VMs that are still running.",
 	})
 	OldCloneOfHost = add(Exemption{
 		Name:     "OldCloneOfHost",
 		Excuses:  "On the clone of a host, a guest finds older data on its own disk, or gets the number of an attempt that has ended.",
 		Page:     "spec/cluster.md",
-		Sentence: "Never boot an old clone of a host: if the clone gets the leases, its VMs start with the old content of their disks.",
+		Sentence: "Never boot an old clone of a host's machine: if the cluster grants that clone the host's leases, the VMs start with the old content of their disks.",
 	})
 	RecoveredVolume = add(Exemption{
 		Name:     "RecoveredVolume",
 		Excuses:  "A volume loses acknowledged writes by 'volume recover'.",
 		Page:     "spec/copies.md",
-		Sentence: "The writes that this copy lacks are lost, so the command asks first.",
+		Sentence: "The writes that the older copy lacks are lost, so `volume recover` asks for confirmation.",
 	})
 	RollbackWithoutWitness = add(Exemption{
-		Name:     "RollbackWithoutWitness",
-		Excuses:  "A guest starts on a copy that has gone back in time, while no in-sync copy is clearly newer.",
-		Page:     "spec/promises.md",
-		Sentence: "**A copy that goes back by less than about 2 s of writes** looks like one that has lost its power, and is believed.",
+		Name:    "RollbackWithoutWitness",
+		Excuses: "A guest starts on a copy that has gone back in time, while no in-sync copy is clearly newer.",
+		Page:    "spec/promises.md",
+		Sentence: "**If a disk's copy is replaced by a version that lacks less than about 2 s of writes**, Blixard can't tell that from a power cut, and " +
+			"still treats the copy as in sync.",
 	})
 	AcceptedBlock = add(Exemption{
 		Name:    "AcceptedBlock",
 		Excuses: "A guest finds an outdated block, which a user has accepted in place of an unreadable one.",
 		Page:    "spec/promises.md",
-		Sentence: "A mirror that lacks the block stays out of sync until the guest overwrites the block, or `volume repair --from HOST` accepts that " +
-			"mirror's outdated version of it.",
+		Sentence: "A mirror that still needs the unreadable block stays out of sync until the guest overwrites the block, or until you accept the mirror's " +
+			"outdated version of the block with `volume repair --from HOST`.",
 	})
 	NewCopySavesNothing = add(Exemption{
 		Name:     "NewCopySavesNothing",
 		Excuses:  "A mirror that is being filled overwrites a block without saving it.",
 		Page:     "spec/promises.md",
-		Sentence: "**A new copy** gets the writer's version, also of a rotten block.",
+		Sentence: "**A new copy** of a disk is filled from the copy on the VM's host, including any silently corrupted blocks.",
 	})
 	KillForDamagedDisk = add(Exemption{
 		Name:     "KillForDamagedDisk",
 		Excuses:  "A host ends a healthy guest whose file has shrunk or gone back in time.",
 		Page:     "spec/copies.md",
-		Sentence: "A writer's VM starts on another copy, and the file stays as an orphaned disk.",
+		Sentence: "If the damaged copy is the one on the VM's host (the writer), the VM starts on another copy, and the damaged file stays as an orphaned disk.",
 	})
 	PausedDeploy = add(Exemption{
 		Name:     "PausedDeploy",
 		Excuses:  "A failed deploy leaves the broken version, as its source asks.",
 		Page:     "spec/deploy.md",
-		Sentence: "`failure_action: pause` | a failure of this service rolls no restarted VM back",
+		Sentence: "`failure_action: pause` | if this service fails, the deploy rolls back none of the VMs that it has restarted",
 	})
 	FailedRollback = add(Exemption{
 		Name:     "FailedRollback",
 		Excuses:  "A failed deploy leaves the broken version, because the rollback of a replica has failed too, or another replica is down.",
 		Page:     "spec/deploy.md",
-		Sentence: "If a replica is down, can't be read or does not come back, the rest of its service stays as it is.",
+		Sentence: "If a replica is down, if its state can't be read, or if it doesn't come back up, the rollback leaves the service's remaining replicas unchanged.",
 	})
 	DeployOfStoppedVM = add(Exemption{
 		Name:     "DeployOfStoppedVM",
 		Excuses:  "A deploy accepts a version that a stopped VM has not run, or does not wait for a replica that was stopped after an earlier deploy had restarted it.",
 		Page:     "spec/deploy.md",
-		Sentence: "A VM that you have stopped stays stopped, and changes at its next start.",
+		Sentence: "A deploy doesn't start a VM that you have stopped, so that VM's changes take effect at its next start.",
 	})
 	DefaultsFollowHosts = add(Exemption{
 		Name:     "DefaultsFollowHosts",
 		Excuses:  "The repetition of a deploy updates VMs, if the number of hosts has changed.",
 		Page:     "spec/deploy.md",
-		Sentence: "Deploy again after machines have joined or returned.",
+		Sentence: "Repeat a project's deploy after machines have joined the cluster or returned to it.",
 	})
 	DependencyWithoutHost = add(Exemption{
 		Name:     "DependencyWithoutHost",
 		Excuses:  "After a power cut, a VM may start before a dependency that has been without a host.",
 		Page:     "spec/dependencies.md",
-		Sentence: "fits on no host, or lacks a disk or a share;",
+		Sentence: "A VM doesn't wait for a dependency that fits on no host, or whose disk or share is missing.",
 	})
 	StoppedVMFollowsVolume = add(Exemption{
 		Name:     "StoppedVMFollowsVolume",
 		Excuses:  "A stopped VM loses its placement without a drain or a shutdown, because another VM has moved its replicated volume.",
 		Page:     "spec/disks.md",
-		Sentence: "moves; the other VM follows as after a failover",
+		Sentence: "moves, and the stopped VM follows the volume, as it would after a failover",
 	})
 	SessionAwaitsHost = add(Exemption{
-		Name:     "SessionAwaitsHost",
-		Excuses:  "An ended session keeps its items while its temporary VM is being deleted on a host that stays broken.",
-		Page:     "spec/promises.md",
-		Sentence: "A VM keeps its placement until its host confirms the removal, or a fence covers its lease.",
+		Name:    "SessionAwaitsHost",
+		Excuses: "An ended session keeps its items while its temporary VM is being deleted on a host that stays broken.",
+		Page:    "spec/promises.md",
+		Sentence: "A VM stays assigned to its host until that host confirms the VM's removal, or until a [fence](leases.md#when-the-leader-fences) has " +
+			"ended the VM's lease permanently.",
 	})
 	NewerDiskWasDeleted = add(Exemption{
 		Name:    "NewerDiskWasDeleted",
 		Excuses: "A restored VM finds a disk that it had given up after the backup, because a user has deleted the newer one.",
 		Page:    "spec/restore.md",
-		Sentence: "After the confirmation, a volume or a VM's own disk is ready by itself if all old hosts have reported, " +
-			"and the labels of its files agree on the newest one.",
+		Sentence: "After that confirmation, a volume or a VM's own disk becomes ready automatically if all old hosts have reported their disks, and the " +
+			"labels agree on which of its files is the newest.",
 	})
 	SnapshotOfRemovedHost = add(Exemption{
 		Name:     "SnapshotOfRemovedHost",
 		Excuses:  "A snapshot disappears without a request, because its host was removed.",
 		Page:     "spec/snapshots.md",
-		Sentence: "Snapshots are on the host of the VM, and are lost with it.",
+		Sentence: "A VM's host stores the VM's snapshots, so the snapshots are lost with that host.",
 	})
 	ContainerDependencyTimesOut = add(Exemption{
-		Name:     "ContainerDependencyTimesOut",
-		Excuses:  "A container starts before its dependency is healthy.",
-		Page:     "spec/promises.md",
-		Sentence: "`depends_on` orders the starts after a failover, a reboot, a power cut and a restore. The wait [has a limit](dependencies.md).",
+		Name:    "ContainerDependencyTimesOut",
+		Excuses: "A container starts before its dependency is healthy.",
+		Page:    "spec/promises.md",
+		Sentence: "VMs and containers start in the order of `depends_on` after a failover, a reboot, a power cut and a restore, but wait for a dependency " +
+			"[only for a limited time](dependencies.md).",
 	})
 	RestoreBelievesLabels = add(Exemption{
-		Name:     "RestoreBelievesLabels",
-		Excuses:  "A restored cluster chooses a copy without some writes, after a file has gone back in time with its label.",
-		Page:     "spec/copies.md",
-		Sentence: "The copy with the newest label becomes the writer, once each host has reported or is removed, and all copies in that label are there.",
+		Name:    "RestoreBelievesLabels",
+		Excuses: "A restored cluster chooses a copy without some writes, after a file has gone back in time with its label.",
+		Page:    "spec/copies.md",
+		Sentence: "A restored cluster continues with the copy whose label is newest, once every host has reported its copies or been removed, and all " +
+			"copies that this label lists have been found.",
 	})
 	AcceptedDisk = add(Exemption{
 		Name:     "AcceptedDisk",
 		Excuses:  "A guest finds older data or none, by the choice of an operator after a restore.",
 		Page:     "spec/promises.md",
-		Sentence: "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
+		Sentence: "A VM starts with the newest data on each disk and volume, unless the VM's owner has chosen to give those data up",
 	})
 	DiskAddedTwice = add(Exemption{
 		Name:     "DiskAddedTwice",
 		Excuses:  "A disk that a user adds after a restore is empty, although the lost cluster has written one of that name.",
 		Page:     "spec/restore.md",
-		Sentence: "Whatever was created later is forgotten, and its disks and snapshots are [orphaned](disks.md#orphaned-disks).",
+		Sentence: "Resources that were created after the backup are forgotten, and their disks and snapshots are [orphaned](disks.md#orphaned-disks).",
 	})
 	KillForRevert = add(Exemption{
 		Name:     "KillForRevert",
 		Excuses:  "A guest gets no grace period if a snapshot is about to replace it.",
 		Page:     "spec/promises.md",
-		Sentence: "The restore of a snapshot kills the guest that runs.",
+		Sentence: "The revert kills the running guest, without a grace period.",
 	})
 	PortOfOtherProgram = add(Exemption{
 		Name:     "PortOfOtherProgram",
 		Excuses:  "A VM stays down, or its move fails, because another program has its forwarded port.",
 		Page:     "spec/promises.md",
-		Sentence: "The error for a flake's forwarded port that is in use names the port and the program.",
+		Sentence: "If another program on the host occupies a port that a flake forwards, the error names the port and that program.",
 	})
 	CopiesAwaitRestart = add(Exemption{
 		Name:     "CopiesAwaitRestart",
 		Excuses:  "Copies don't catch up under a guest that has started before its volume had copies.",
 		Page:     "spec/promises.md",
-		Sentence: "A running VM needs one restart to get its first copies.",
+		Sentence: "A running VM must restart once before its disks are first copied to other hosts.",
 	})
 	SurplusReplica = add(Exemption{
 		Name:     "SurplusReplica",
 		Excuses:  "A deploy restarts a replica while a surplus one is still down from an earlier deploy.",
 		Page:     "spec/deploy.md",
-		Sentence: "Replicas that are down come first. 4. Surplus VMs are deleted.",
+		Sentence: "The deploy restarts the replicas that are down before those that are up. 4. The deploy deletes the surplus VMs",
 	})
 	ColdRegionWasWritten = add(Exemption{
 		Name:     "ColdRegionWasWritten",
 		Excuses:  "A block is overwritten without being saved, shortly after a revert or a repair has written its region.",
 		Page:     "spec/promises.md",
-		Sentence: "In a recent region the writer's version wins, also if it has rotted.",
+		Sentence: "In a recently written region, the copy on the VM's host overwrites the other copies, even if its own data are silently corrupted.",
 	})
 	LeaseEndsInCrash = add(Exemption{
 		Name:     "LeaseEndsInCrash",
 		Excuses:  "A guest that can't be suspended ends with its lease, because a crashed daemon returns too late.",
 		Page:     "spec/promises.md",
-		Sentence: "The kernel ends a VM at its deadline, even if the shim is stopped.",
+		Sentence: "The host's kernel kills a VM at the end of the VM's lease, even if the VM's supervising process (the shim) is stopped.",
 	})
 	LongLeaseInRestart = add(Exemption{
-		Name:     "LongLeaseInRestart",
-		Excuses:  "A planned restart outlasts a long lease that the settings have made shorter than 30 s and a renewal.",
-		Page:     "spec/leases.md",
-		Sentence: "stays on its host, because of its data or `on_host_loss: wait` | the long lease, 1 h | suspended or killed, as above",
+		Name:    "LongLeaseInRestart",
+		Excuses: "A planned restart outlasts a long lease that the settings have made shorter than 30 s and a renewal.",
+		Page:    "spec/leases.md",
+		Sentence: "can't fail over, because of its data or `on_host_loss: wait` | the long lease, 1 h | suspended; killed with `on_lease_end: kill` or on " +
+			"a host that can't freeze VMs",
 	})
 	UnknownSigner = add(Exemption{
 		Name:     "UnknownSigner",
 		Excuses:  "A host with a lease rejects the ticket of a leader that is not yet in its list of servers.",
 		Page:     "spec/cluster.md",
-		Sentence: "A host accepts only the servers that it has stored.",
+		Sentence: "A host trusts only the servers in its own stored list of servers.",
 	})
 	VMWithDataStays = add(Exemption{
 		Name:     "VMWithDataStays",
 		Excuses:  "A VM with the long lease stays on a broken host, although a quorum works.",
 		Page:     "spec/promises.md",
-		Sentence: "A VM with local data stays on its lost host, unless it has `on_host_loss: replace`.",
+		Sentence: "A VM with data that exist only on a lost host stays on that host, unless the VM sets `on_host_loss: replace`.",
 	})
 	GivenUpDisk = add(Exemption{
 		Name:     "GivenUpDisk",
 		Excuses:  "A guest finds an empty or older disk, because its owner has given the newer one up.",
 		Page:     "spec/promises.md",
-		Sentence: "A VM starts with the newest data on each disk and volume, unless its owner gave them up.",
+		Sentence: "A VM starts with the newest data on each disk and volume, unless the VM's owner has chosen to give those data up",
 	})
 	DiskThatNeverRan = add(Exemption{
 		Name:     "DiskThatNeverRan",
 		Excuses:  "A host moves a disk to the trash that no user has deleted, and with which no guest has run.",
 		Page:     "spec/disks.md",
-		Sentence: "the host confirms that the VM has never run, and another host tries | goes to the trash",
+		Sentence: "a new VM fails to start on its first host, that host confirms that the VM has never run, and Blixard tries another host | goes to the trash",
 	})
 	ReplacedDisk = add(Exemption{
 		Name:     "ReplacedDisk",
 		Excuses:  "A host deletes a disk that no user has deleted, after on_host_loss has replaced it.",
 		Page:     "spec/disks.md",
-		Sentence: "with `replace`, the VM has lost its host | goes to the trash when the guest has run with the new disk",
+		Sentence: "a VM with `on_host_loss: replace` fails over, because its host is lost | goes to the trash once the guest has run with the new disk",
 	})
 	OrphanedFile = add(Exemption{
 		Name:     "OrphanedFile",
 		Excuses:  "A host of a healed cluster keeps a file without a record.",
 		Page:     "spec/volumes.md",
-		Sentence: "A host keeps a volume that the cluster has no record of, for example after a restore of the cluster from an older backup.",
+		Sentence: "If the cluster has no record of a volume, for example after you restore the cluster from an older backup, the volume's host keeps the volume's file.",
 	})
 	RottenBlock = add(Exemption{
 		Name:     "RottenBlock",
 		Excuses:  "A guest finds a rotten block in place of an acknowledged write.",
 		Page:     "spec/copies.md",
-		Sentence: "If a disk returns wrong bytes without an error, the guest gets them.",
+		Sentence: "If a host's disk returns wrong bytes without an error, the guest receives those bytes.",
 	})
 	FailingCopyIsNotVerified = add(Exemption{
-		Name:     "FailingCopyIsNotVerified",
-		Excuses:  "A retired mirror that fails and is out of sync is deleted, although it may differ.",
-		Page:     "spec/promises.md",
-		Sentence: "An in-sync copy is verified before it is deleted, but an out-of-sync copy is not, and neither is one that keeps failing.",
+		Name:    "FailingCopyIsNotVerified",
+		Excuses: "A retired mirror that fails and is out of sync is deleted, although it may differ.",
+		Page:    "spec/promises.md",
+		Sentence: "Before Blixard deletes an in-sync copy of a disk, it compares that copy with the other copies. Blixard skips the comparison for a copy " +
+			"that is out of sync or keeps failing.",
 	})
 	RecoveryWithoutTrace = add(Exemption{
 		Name:     "RecoveryWithoutTrace",
 		Excuses:  "The choice of a restored cluster is not tried with a backup from before the last recovery of a volume.",
 		Page:     "spec/copies.md",
-		Sentence: "A restore knows of a `volume recover` only from the copies that were written afterwards.",
+		Sentence: "A restored cluster can detect an earlier `volume recover` only from the copies that were written after that command.",
 	})
 	VMWithoutLeaseStays = add(Exemption{
-		Name:     "VMWithoutLeaseStays",
-		Excuses:  "A VM that no lease ends stays on a broken host, although a quorum works.",
-		Page:     "spec/promises.md",
-		Sentence: "A VM without a lease leaves a lost host only after `confirm-off`.",
+		Name:    "VMWithoutLeaseStays",
+		Excuses: "A VM that no lease ends stays on a broken host, although a quorum works.",
+		Page:    "spec/promises.md",
+		Sentence: "A VM that runs without a [lease](leases.md#the-lease-of-each-vm) leaves a lost host only after you confirm with `confirm-off` that the " +
+			"host is switched off.",
 	})
 	SplitVote = add(Exemption{
 		Name:     "SplitVote",
 		Excuses:  "An election with a split vote suspends VMs.",
 		Page:     "spec/leases.md",
-		Sentence: "The second election timeout may outlast the default lease, so VMs are suspended until their host has found the new leader.",
+		Sentence: "The default lease may expire before the second election timeout, so VMs are suspended until their host has found the new leader.",
 	})
 	StalledShim = add(Exemption{
 		Name:     "StalledShim",
 		Excuses:  "A guest is suspended once during a drill, if its shim has been stalled since before that drill.",
 		Page:     "spec/leases.md",
-		Sentence: "The shim may suspend the VM until it has read the renewed lease.",
+		Sentence: "The shim may suspend the VM until the shim has read the renewed lease.",
 	})
 	SourceOfStoppedVM = add(Exemption{
-		Name:     "SourceOfStoppedVM",
-		Excuses:  "A stopped VM is placed on any host that has its disks, so that they can move from there.",
-		Page:     "spec/disks.md",
-		Sentence: "A stopped VM without a host moves from the host that has its disks, and stays on that host if the move fails.",
+		Name:    "SourceOfStoppedVM",
+		Excuses: "A stopped VM is placed on any host that has its disks, so that they can move from there.",
+		Page:    "spec/disks.md",
+		Sentence: "If you move a stopped VM that is assigned to no host, the move starts from the host that stores the VM's disks, and the VM stays on " +
+			"that host if the move fails.",
 	})
 	BrokenReplica = add(Exemption{
 		Name:     "BrokenReplica",
 		Excuses:  "A drain leaves a replica that could move.",
 		Page:     "spec/networks.md",
-		Sentence: "A broken replica blocks the restart of the healthy ones.",
+		Sentence: "While one replica of a service is broken, a drain doesn't restart the service's healthy replicas.",
 	})
 	RestartWithoutConsent = add(Exemption{
 		Name:     "RestartWithoutConsent",
 		Excuses:  "A drain with live_only leaves a VM that fits on another host, but may be unable to move live.",
 		Page:     "spec/migration.md",
-		Sentence: "With `live_only`, a VM that can't move live keeps running on its host.",
+		Sentence: "If a `DrainNode` request sets `live_only`, a VM that can't move live keeps running on the drained host.",
 	})
 	CloseMemoryScores = add(Exemption{
 		Name:     "CloseMemoryScores",
 		Excuses:  "A full host restarts a VM although another one is slightly further above its reservation.",
 		Page:     "spec/memory.md",
-		Sentence: "Of two VMs that are closer than that, it may end either.",
+		Sentence: "If the two VMs differ by less than a thousandth of the memory limit of all VMs together, the kernel may kill either VM.",
 	})
 	NoBalloonDriver = add(Exemption{
 		Name:     "NoBalloonDriver",
 		Excuses:  "A guest keeps more memory than its spec has.",
 		Page:     "spec/hypervisors.md",
-		Sentence: "The guest needs the driver `virtio_balloon`.",
+		Sentence: "To shrink its memory while it runs, a guest needs the driver `virtio_balloon`.",
 	})
 	WithdrawalTimesOut = add(Exemption{
-		Name:     "WithdrawalTimesOut",
-		Excuses:  "A replica gets its stop signal while it has or gets connections, after its grace period or 5 s of a shutdown.",
-		Page:     "spec/networks.md",
-		Sentence: "The first two steps together take at most another `stop_grace`, and 5 s during a shutdown of the host.",
+		Name:    "WithdrawalTimesOut",
+		Excuses: "A replica gets its stop signal while it has or gets connections, after its grace period or 5 s of a shutdown.",
+		Page:    "spec/networks.md",
+		Sentence: "Blocking new connections to a replica and waiting for its open ones (steps 1 and 2) together take at most the time `stop_grace`, and at " +
+			"most 5 s while the host shuts down.",
 	})
 	SeparatedNetwork = add(Exemption{
 		Name:     "SeparatedNetwork",
 		Excuses:  "A VM is placed where it can't reach another VM of its network.",
 		Page:     "spec/networks.md",
-		Sentence: "If the network is separated already, the host must reach most of its VMs.",
+		Sentence: "If the hosts of a network's VMs already can't all reach each other, the host of a new VM needs to reach only most of those VMs.",
 	})
 	OrphanBlocksCopy = add(Exemption{
 		Name:     "OrphanBlocksCopy",
 		Excuses:  "A volume lacks a copy, and a host with an orphaned file of it gets none.",
 		Page:     "spec/copies.md",
-		Sentence: "Those hosts get no new copy until you have attached or deleted the file",
+		Sentence: "A host with such an orphaned file receives no new copy of the volume until you restore or delete the file",
 	})
 	FoundFileExceedsDisk = add(Exemption{
 		Name:     "FoundFileExceedsDisk",
 		Excuses:  "A host has more disk space reserved than it has, and no entry except one that locates a volume has added to it.",
 		Page:     "spec/backup.md",
-		Sentence: "A found file keeps its size, and is reserved even if that exceeds the host's disk.",
+		Sentence: "Each such file keeps its size, and Blixard reserves its space even if the host's reservations then exceed the capacity of its disk.",
 	})
 	RestoreEndsWork = add(Exemption{
 		Name:     "RestoreEndsWork",
 		Excuses:  "A restored cluster lacks a record that has only waited for the end of a VM, a session or a lost host.",
 		Page:     "spec/backup.md",
-		Sentence: "The files of VMs that were being deleted, of replaced disks and of unfinished imports become orphaned.",
+		Sentence: "The files of VMs that were being deleted, of replaced disks and of unfinished imports become [orphaned disks](disks.md#orphaned-disks).",
 	})
 	FutureRequestID = add(Exemption{
 		Name:     "FutureRequestID",
 		Excuses:  "A new request id is refused, if its user has sent that revision or a later one before the log had it.",
 		Page:     "spec/requests.md",
-		Sentence: "the cluster has not reached REVISION yet",
+		Sentence: "the cluster has not reached that revision yet",
 	})
 	UnnoticedDamage = add(Exemption{
 		Name:     "UnnoticedDamage",
 		Excuses:  "A copy that has shrunk or gone back in time counts as in sync for three more rounds of flushes.",
 		Page:     "spec/promises.md",
-		Sentence: "A copy that has shrunk or gone back in time counts as in sync until Blixard notices that.",
+		Sentence: "The damaged copy counts as in sync until Blixard detects the truncation or the older version.",
 	})
 	KillAfterBootTimeout = add(Exemption{
 		Name:     "KillAfterBootTimeout",
 		Excuses:  "A guest that is not ready two minutes after its start gets no grace period.",
 		Page:     "spec/promises.md",
-		Sentence: "If a hypervisor has not reported within two minutes that its VM runs, the host kills it without a grace period.",
+		Sentence: "If the hypervisor has not reported within two minutes that the VM is running, the host kills the VM without a grace period.",
 	})
 	KillWithoutAssignment = add(Exemption{
 		Name:     "KillWithoutAssignment",
 		Excuses:  "A guest gets no grace period if its host was removed as lost, or its placement has ended.",
 		Page:     "spec/promises.md",
-		Sentence: "A host kills a guest without a grace period if the host was removed as lost, or the VM is no longer placed there.",
+		Sentence: "A host kills a guest without a grace period if the host was removed as lost, or if the VM is no longer assigned to that host.",
 	})
 	BackoffAfterPause = add(Exemption{
 		Name:     "BackoffAfterPause",
 		Excuses:  "A host forgets the earlier failures of a VM, if its daemon was paused until the run looked stable.",
 		Page:     "spec/promises.md",
-		Sentence: "A run of one minute resets the delay between restarts, and a run counts until the daemon learns of its end.",
+		Sentence: "That delay is reset once the VM has run for a minute, measured until the daemon notices that the VM has ended.",
 	})
 	LeaseWithoutShim = add(Exemption{
 		Name:     "LeaseWithoutShim",
 		Excuses:  "A guest that has survived its shim keeps an outdated lease, and its host keeps trying to change that.",
 		Page:     "spec/promises.md",
-		Sentence: "The lease of a program that has survived its shim can't be changed.",
+		Sentence: "The host can't change the lease of a program that has outlived its shim",
 	})
 	TightLease = add(Exemption{
 		Name:     "TightLease",
 		Excuses:  "An election suspends or ends a VM whose lease leaves less time after a missed renewal than the default one.",
 		Page:     "spec/promises.md",
-		Sentence: "An election may outlast a lease that is less than 3.2 s longer than the interval between renewals.",
+		Sentence: "A lease may expire during an election if the lease exceeds the renewal interval by less than 3.2 s.",
 	})
 	SuspectBesideOtherBoot = add(Exemption{
 		Name:     "SuspectBesideOtherBoot",
 		Excuses:  "A host is suspect after half of the three renewals, if another boot then asks for its leases.",
 		Page:     "spec/promises.md",
-		Sentence: "A silent host is suspect after one and a half renewals if another boot of its machine asks for a lease.",
+		Sentence: "One and a half intervals without a heartbeat are enough if the same machine requests a lease from a different boot.",
 	})
 	DataOnFullHost = add(Exemption{
 		Name:     "DataOnFullHost",
 		Excuses:  "A VM is placed on a host with a nearly full disk, which has one of its volumes, its snapshot, or the shares that tie it.",
 		Page:     "spec/promises.md",
-		Sentence: "A host with a nearly full disk still gets the VMs whose disks, volumes, shares or snapshot it has.",
+		Sentence: "Blixard still places a VM on a host with a nearly full disk if that host stores the VM's disks, volumes, shares or snapshot.",
 	})
 	UnfinishedPass = add(Exemption{
 		Name:     "UnfinishedPass",
 		Excuses:  "A VM overtakes one with a higher priority, during a pass over the waiting VMs that takes several entries.",
 		Page:     "spec/promises.md",
-		Sentence: "While 128 or more VMs wait, a new VM can take the room of one with a higher priority that the cluster has not tried again yet.",
+		Sentence: "While 128 or more VMs wait, a new VM can take the free resources ahead of a higher-priority VM whose placement has not been retried yet.",
 	})
 	TaskSetAside = add(Exemption{
-		Name:     "TaskSetAside",
-		Excuses:  "A field that the cluster derives, or takes from a report, is outdated, while the task that stores it is set aside after a failpoint.",
-		Page:     "spec/upgrade.md",
-		Sentence: "While a task is set aside, its VM or volume keeps what it has, and the records that the task would update stay as they are.",
+		Name:    "TaskSetAside",
+		Excuses: "A field that the cluster derives, or takes from a report, is outdated, while the task that stores it is set aside after a failpoint.",
+		Page:    "spec/upgrade.md",
+		Sentence: "While a bug keeps a task from running, the task's VM or volume keeps everything that is assigned to it, and the records that the task " +
+			"would update stay unchanged.",
 	})
 	CopiesAwaitReader = add(Exemption{
 		Name:     "CopiesAwaitReader",
 		Excuses:  "Copies don't catch up while a reader has the volume open.",
 		Page:     "spec/promises.md",
-		Sentence: "The copies of a volume don't catch up while a VM has it open read-only.",
+		Sentence: "Out-of-sync copies of a volume don't catch up while a VM has the volume open read-only.",
 	})
 	RootDroppedBeforeSpec = add(Exemption{
 		Name:     "RootDroppedBeforeSpec",
 		Excuses:  "A host releases the last copy of a path that a new spec names, because the cluster had dropped that root before the spec's entry.",
 		Page:     "spec/nix.md",
-		Sentence: "A new VM or spec does not take back the release of a path on a host that the VM does not need.",
+		Sentence: "A new VM or spec that uses a store path doesn't cancel the order to remove that path's GC root from a host that the VM doesn't need.",
 	})
 	RootDroppedBeforeRestore = add(Exemption{
 		Name:     "RootDroppedBeforeRestore",
 		Excuses:  "A host releases the last copy of a path that the restored state does not list there, and that had no holder in the backup, or whose holders have released it since.",
 		Page:     "spec/nix.md",
-		Sentence: "A restore of the cluster's state does not take back a release either.",
+		Sentence: "Restoring the cluster's state doesn't cancel an order to remove a GC root either.",
 	})
 	ClockWasAhead = add(Exemption{
 		Name:     "ClockWasAhead",
 		Excuses:  "A backup or its report is late by at most the lead of a clock, which has stored a time for that subject.",
 		Page:     "spec/backup.md",
-		Sentence: "So a clock that was ahead delays a backup and its report by at most an hour.",
+		Sentence: "A clock that was set ahead can therefore delay a backup, and the report that the backup is overdue, by at most an hour.",
 	})
 	DeletionWithoutLock = add(Exemption{
-		Name:     "DeletionWithoutLock",
-		Excuses:  "A deleted backup counts as missing, because its server had lost the lock before it deleted.",
-		Page:     "spec/backup.md",
-		Sentence: "If the server is cut off from the cluster for 20 s just before it deletes, the backups may be reported as missing.",
+		Name:    "DeletionWithoutLock",
+		Excuses: "A deleted backup counts as missing, because its server had lost the lock before it deleted.",
+		Page:    "spec/backup.md",
+		Sentence: "If the server that runs the deletion is cut off from the cluster for 20 s just before it deletes the backups, Blixard may report those " +
+			"backups as missing.",
 	})
 )

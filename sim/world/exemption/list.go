@@ -33,9 +33,9 @@ var (
 		Sentence: "A host trusts only the servers in its own stored list of servers.",
 	})
 	ServerOfLastGrant = add(Exemption{
-		Name:    "ServerOfLastGrant",
-		Excuses: "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
-		Page:    "spec/security.md",
+		Name:     "ServerOfLastGrant",
+		Excuses:  "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
+		Page:     "spec/security.md",
 		Sentence: "A host therefore trusts the servers that its last [lease](leases.md) renewal listed, and admits other nodes only with a [ticket](#tickets).",
 	})
 	RenewalAfterQuorumStop = add(Exemption{

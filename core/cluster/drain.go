@@ -126,7 +126,8 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 		tx.addEvent(vocab.EventNodeUncordoned, "", node.Name, text.DrainEnded.With())
 	}
 
-	// Held VMs start again regardless of their restart policy, because the drain stopped them.
+	// Held VMs start again regardless of their restart policy, because the drain stopped them. The host of a one-off
+	// finishes its run instead, if that has begun.
 	for _, vm := range tx.placedByPriority(node.Id) {
 		mark.ReachIf(vm.Placement.GetLeaving(), "drains: a drain is ended while a VM leaves")
 		if record.IsMigrationStandbyOn(vm, node.Id) || !vm.Placement.Held {
@@ -135,8 +136,8 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 
 		vm = copyVM(vm)
 		vm.Placement.Held = false
-		if vm.Run {
-			repeatStart(vm)
+		if vm.Run && !vm.Spec.OneOff {
+			vm.Placement.Starts++
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.Uncordoned, text.StartedAfterDrain.With())
 		}
 		tx.putRecord(vmKey(vm.Name), vm)

@@ -168,7 +168,15 @@ func (f *drainForecast) predictRestart(move *logv1.DrainMove, vm *logv1.VM, whyN
 		return
 	}
 	move.Node = target.Name
-	move.Message = "the VM would be stopped, and started on " + target.Name + f.notLiveClause(vm, whyNoTarget) + f.silence
+	move.Message = describeMove(vm, "the VM would be stopped, and started on "+target.Name) + f.notLiveClause(vm, whyNoTarget) + f.silence
+}
+
+// describeMove returns the usual message about a move that stops a VM, unless that is the end of a one-off.
+func describeMove(vm *logv1.VM, usual string) string {
+	if isRunningOneOff(vm) {
+		return "the one-off would be stopped, and would not start again by itself"
+	}
+	return usual
 }
 
 // predictOfflineMove completes the move of a VM that is stopped, and takes its disks along. If no host fits, the step
@@ -177,7 +185,7 @@ func (f *drainForecast) predictOfflineMove(move *logv1.DrainMove, vm *logv1.VM, 
 	s := f.state
 	if target := s.offlineTarget(f.capacity, vm, nil); target != nil {
 		move.Node = target.Name
-		move.Message = "the VM would be stopped while its disks are copied, and started on " + target.Name +
+		move.Message = describeMove(vm, "the VM would be stopped while its disks are copied, and started on "+target.Name) +
 			f.notLiveClause(vm, whyNoTarget) + f.silence
 		return
 	}
@@ -205,6 +213,9 @@ func (f *drainForecast) describeStay(vm *logv1.VM, step logv1.DrainStep, whyNoTa
 
 	case logv1.DrainStep_DRAIN_STEP_STOPPING:
 		effect := fmt.Sprintf(", so it is stopped until 'blixard node uncordon %s'", f.node.Name)
+		if isRunningOneOff(vm) {
+			effect = ", so the one-off is stopped, and does not start again by itself"
+		}
 		return cause + effect + f.notLiveClause(vm, whyNoTarget) + f.silence
 
 	case logv1.DrainStep_DRAIN_STEP_STOPPED:

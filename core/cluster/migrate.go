@@ -517,9 +517,9 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 // abortMigration cancels a live migration that has not switched. The target removes its copy, and
 // the source continues or restarts the VM. The caller must store the modified vm.
 func (tx *tx) abortMigration(vm *logv1.VM, why string) {
-	// The move has shut the VM down, so the source starts it again, whatever its restart policy is.
-	if StoppedForMigration(vm) && vm.Placement != nil {
-		repeatStart(vm)
+	// The move has shut the VM down, so the source starts it again, whatever its restart policy is. A one-off ends there.
+	if StoppedForMigration(vm) && vm.Placement != nil && !vm.Spec.OneOff {
+		vm.Placement.Starts++
 	}
 
 	migration := clone(vm.Migration)

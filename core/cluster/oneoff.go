@@ -17,11 +17,15 @@ import (
 // interruptedExitCode is the exit code of a one-off whose end no host has reported: that of SIGKILL.
 const interruptedExitCode = 137
 
+// isRunningOneOff reports whether a VM is a one-off that is started, and has not finished.
+func isRunningOneOff(vm *logv1.VM) bool {
+	return vm.Spec.GetOneOff() && vm.Run && !vm.Deleting && !record.HasFinished(vm)
+}
+
 // interruptOneOff finishes the run of a one-off that loses its incarnation, and reports whether it did so. The caller
 // must store the modified vm.
 func (tx *tx) interruptOneOff(vm *logv1.VM, why string) bool {
-	isUnderWay := vm.Run && !vm.Deleting && !record.HasFinished(vm)
-	if !vm.Spec.GetOneOff() || !isUnderWay {
+	if !isRunningOneOff(vm) {
 		return false
 	}
 
@@ -38,12 +42,4 @@ func (tx *tx) interruptOneOff(vm *logv1.VM, why string) bool {
 		SpecGeneration: vm.Status.GetSpecGeneration(),
 	}
 	return true
-}
-
-// repeatStart makes the host start a VM that the cluster has stopped, whatever its restart policy is. The host of a
-// one-off finishes the run instead, if it has begun. The caller must store the modified vm.
-func repeatStart(vm *logv1.VM) {
-	if !vm.Spec.GetOneOff() {
-		vm.Placement.Starts++
-	}
 }

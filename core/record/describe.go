@@ -72,6 +72,9 @@ func DescribeStop(status *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedF
 	case isKeptStopped && placement.Held:
 		status.Reason = string(vocab.HostDrained)
 		status.Message = text.HeldByDrain.With(placement.Node)
+		if vm.Spec.OneOff && status.Attempt > 0 {
+			status.Message = text.OneOffInterrupted.With(text.VMHeld.With())
+		}
 	case isKeptStopped && hasPlainReason && isStoppedForMove:
 		status.Message = text.Leaves.With(placement.Node)
 	case isKeptStopped && hasPlainReason && awaitsDisks:

@@ -106,7 +106,7 @@ func hasEndedPermanently(vm *logv1.VM) bool {
 	}
 
 	neverRestarts := vm.Spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
-	return !vm.Run || (neverRestarts && vocab.ReasonOf(vm.Status) == vocab.Exited)
+	return !vm.Run || (neverRestarts && vocab.ReasonOf(vm.Status) == vocab.Exited) || isInterruptedOneOff(vm)
 }
 
 // cannotStart reports whether a VM that should run is right to stay down until a user acts.
@@ -140,7 +140,7 @@ func (w *env) endedMismatch(vm *logv1.VM) string {
 	status := vm.GetStatus()
 	reason := vocab.ReasonOf(status)
 	isShownAsEnded := isOneOf(status.GetPhase(), logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED)
-	if isShownAsEnded && reason == vocab.Interrupted && record.HasFinished(vm) && w.oneOffs.hasBeenOneOff(vm) {
+	if w.oneOffs.hasEndedAsOneOff(vm) {
 		return ""
 	}
 	if !isShownAsEnded || isOneOf(reason, vocab.Interrupted, vocab.Rebooted, vocab.HostShutdown) {

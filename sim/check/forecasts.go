@@ -135,7 +135,8 @@ func (f forecast) isPossible(vm *logv1.VM, told rehearse.VM) bool {
 		asksToWait := vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		return isStarted && (asksToWait || vm.Spec.OneOff || !f.Survives())
 	case rehearse.Restarts, rehearse.RestartsEmpty:
-		return isStarted && f.Quorum && f.canRestart(vm, told)
+		staysDown := vm.Spec.OneOff && vm.Migration.GetOther() == nil // the target of a move may take over
+		return isStarted && !staysDown && f.Quorum && f.canRestart(vm, told)
 	}
 	return false
 }

@@ -1,8 +1,11 @@
 package check
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -13,7 +16,8 @@ import (
 const AtMostOnce = "a one-off boots at most once for each request"
 
 // oneOffsChecker counts the boots of each VM that has always been a one-off, on all hosts and across restores of the cluster.
-// The creation permits one boot. So does each start, restart and update by a user, and each return to another kernel.
+// The creation permits one boot. So does each start, restart and update with a restart, and each return to an earlier kernel.
+// An unused permission stays, because a host may get several requests late. So no two boots may be for the same request either.
 type oneOffsChecker struct {
 	vms map[string]*oneOffHistory // by uid
 }
@@ -21,8 +25,16 @@ type oneOffsChecker struct {
 type oneOffHistory struct {
 	record *logv1.VM // the newest that was seen
 
-	wasOneOff, wasOther bool
-	permitted, boots    uint32
+	wasOther, hasFallenBack bool
+	permitted, boots        uint32
+	booted                  []oneOffRequest
+	interruptedRun          uint32
+}
+
+// oneOffRequest identifies what a host has booted for.
+type oneOffRequest struct {
+	clusterGeneration uint64
+	run, spec         uint32
 }
 
 func (ck *oneOffsChecker) subscribe(w *env) {
@@ -58,13 +70,21 @@ func (ck *oneOffsChecker) observe(vm *logv1.VM) {
 	increase := func(old, next uint32) uint32 { return max(old, next) - old }
 	old := history.record
 	history.permitted += increase(old.GetRunGeneration(), vm.RunGeneration)
-	history.permitted += increase(max(old.GetSpecGeneration(), 1), vm.SpecGeneration)
-	if old != nil && bootspec.KernelIDOf(old.Spec) != bootspec.KernelIDOf(vm.Spec) {
+	isUpdated := vm.SpecGeneration != old.GetSpecGeneration() || !old.GetRestartWhenBuilt()
+	if isUpdated && vm.RestartWhenBuilt {
 		history.permitted++
 	}
 
+	hasOtherKernel := old != nil && bootspec.KernelIDOf(old.Spec) != bootspec.KernelIDOf(vm.Spec)
+	if hasOtherKernel && old.FallbackKernel != nil {
+		history.permitted++
+		history.hasFallenBack = true
+	}
+	if isInterruptedOneOff(vm) {
+		history.interruptedRun = vm.RunGeneration
+	}
+
 	history.record = vm
-	history.wasOneOff = history.wasOneOff || vm.Spec.OneOff
 	history.wasOther = history.wasOther || !vm.Spec.OneOff
 }
 
@@ -81,18 +101,30 @@ func (ck *oneOffsChecker) onGuestStart(w *env, guest *world.Guest) {
 		w.FailRun(AtMostOnce, "%s: %s is boot %d of %s, whose user has asked for %d",
 			guest.Machine.Name, guest.Instance, history.boots, history.record.Name, history.permitted)
 	}
+
+	// After a fallback, the host's run generation includes a start of the cluster.
+	request := oneOffRequest{guest.Instance.Generation, guest.Dir.RunGeneration, guest.Dir.SpecGeneration}
+	if slices.Contains(history.booted, request) && !history.hasFallenBack {
+		w.FailRun(AtMostOnce, "%s: %s repeats run %d of %s", guest.Machine.Name, guest.Instance, request.run, history.record.Name)
+	}
+	history.booted = append(history.booted, request)
 }
 
-// hasBeenOneOff reports whether a VM is a one-off, or was one before an update.
-func (ck *oneOffsChecker) hasBeenOneOff(vm *logv1.VM) bool {
+// hasEndedAsOneOff reports whether the present run of a VM was interrupted while the VM was a one-off, and the
+// VM still has the restart policy never.
+func (ck *oneOffsChecker) hasEndedAsOneOff(vm *logv1.VM) bool {
 	history := ck.vms[vm.Uid]
-	return history != nil && history.wasOneOff
+	neverRestarts := vm.Spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	return history != nil && history.interruptedRun == vm.RunGeneration && neverRestarts && showsInterruption(vm)
+}
+
+func showsInterruption(vm *logv1.VM) bool {
+	status := vm.Status
+	hasFinished := vm.FinishedRun == vm.RunGeneration
+	isShown := vocab.ReasonOf(status) == vocab.Interrupted && status.Phase == logv1.Phase_PHASE_FAILED
+	isDeletedAfterEnd := vm.Deleting && vm.Spec.DeleteAfterEnd
+	return hasFinished && status.GetExitCode() != 0 && (isShown || isDeletedAfterEnd)
 }
 
 // isInterruptedOneOff reports whether a VM is a one-off whose present run has ended as interrupted.
-func isInterruptedOneOff(vm *logv1.VM) bool {
-	hasFinished := vm.FinishedRun == vm.RunGeneration
-	isShown := vocab.ReasonOf(vm.Status) == vocab.Interrupted && vm.Status.Phase == logv1.Phase_PHASE_FAILED
-	isDeletedAfterEnd := vm.Deleting && vm.Spec.DeleteAfterEnd
-	return vm.Spec.OneOff && hasFinished && (isShown || isDeletedAfterEnd)
-}
+func isInterruptedOneOff(vm *logv1.VM) bool { return vm.Spec.OneOff && showsInterruption(vm) }

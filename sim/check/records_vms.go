@@ -37,7 +37,7 @@ func (e *recordsEntry) checkVM(old, vm *logv1.VM) {
 
 	e.checkRestartMark(old, vm)
 	e.checkPowerRequest(old, vm)
-	e.checkStatus(old.Status, vm)
+	e.checkStatus(old, vm)
 	e.checkPlacement(old, vm)
 	e.checkDisks(old, vm)
 	if vm.Migration != nil {
@@ -96,7 +96,8 @@ func reportedPart(status *logv1.VMStatus) *logv1.VMStatus {
 	return part
 }
 
-func (e *recordsEntry) checkStatus(old *logv1.VMStatus, vm *logv1.VM) {
+func (e *recordsEntry) checkStatus(oldVM, vm *logv1.VM) {
+	old := oldVM.Status
 	status := vm.Status
 	e.require("the phase", status != nil)
 	if vm.Deleting {
@@ -121,7 +122,9 @@ func (e *recordsEntry) checkStatus(old *logv1.VMStatus, vm *logv1.VM) {
 
 		// No host reports the end of a one-off that loses its placement, so the cluster gives it the exit code of SIGKILL.
 		killed := &logv1.VMStatus{ExitCode: 137, Attempt: old.GetAttempt(), SpecGeneration: old.GetSpecGeneration()}
-		isInterrupted := isInterruptedOneOff(vm) && vm.Placement == nil && logv1.Equal(part, killed)
+		mayHaveBegun := oldVM.Placement != nil || e.cmd.GetRestore() != nil
+		wasUnderWay := oldVM.Run && oldVM.FinishedRun != oldVM.RunGeneration
+		isInterrupted := wasUnderWay && mayHaveBegun && isInterruptedOneOff(vm) && vm.Placement == nil && logv1.Equal(part, killed)
 		e.require("a field that only hosts report", isKept || isCleared || isInterrupted)
 	}
 }

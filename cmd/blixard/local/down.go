@@ -86,7 +86,9 @@ func (m *Machine) stopVMsAndDaemon(ctx context.Context, state *machineState) err
 		state.VMs = map[string]string{}
 	}
 	for _, vm := range vms {
-		state.VMs[vm.GetName()] = vm.GetUid()
+		if !vm.GetSpec().GetOneOff() { // a start would repeat its work
+			state.VMs[vm.GetName()] = vm.GetUid()
+		}
 	}
 	if err := writeJSON(m.stateFile(), state); err != nil {
 		return fmt.Errorf("record the VMs to start again: %w", err)

@@ -77,7 +77,7 @@ func (c *verifyCmd) Run(cli *cmdclient.Client) error {
 // verifyVM starts an isolated VM, and returns what it has shown. The VM keeps running, because the next one may need it.
 func verifyVM(cli *cmdclient.Client, item *blixardv1.RestoreItem) (result string, _ error) {
 	if !item.Starts {
-		return "was not started, because the original did not run at its backup", nil
+		return "was not started, because the original did not run at its backup, or is a one-off", nil
 	}
 
 	cli.RenewTimeout(verifyTimeout)

@@ -256,11 +256,14 @@ func excessNotes(losses ...*blixardv1.Loss) (notes []string) {
 
 // survivalText returns a sentence without a period about the losses that the cluster would survive.
 func survivalText(survived []*blixardv1.Loss) string {
-	var names, waiting []string
+	var names, waiting, oneOffs []string
 	for _, loss := range survived {
 		names = append(names, loss.Name)
 		for _, vm := range loss.Vms {
-			if vm.Outcome == blixardv1.LossOutcome_LOSS_OUTCOME_WAITS {
+			switch {
+			case vm.Reason == string(rehearse.OneOff):
+				oneOffs = append(oneOffs, vm.Vm)
+			case vm.Outcome == blixardv1.LossOutcome_LOSS_OUTCOME_WAITS:
 				waiting = append(waiting, vm.Vm)
 			}
 		}
@@ -273,6 +276,9 @@ func survivalText(survived []*blixardv1.Loss) string {
 	text += abbreviateNames(names)
 	if len(waiting) > 0 {
 		text += ", except those with on_host_loss wait: " + abbreviateNames(waiting)
+	}
+	if len(oneOffs) > 0 {
+		text += "; these one-offs would end: " + abbreviateNames(oneOffs)
 	}
 	return text
 }

@@ -85,7 +85,7 @@ func (f *SpecFlags) apply(d *draft.VM) error {
 			return err
 		}
 	}
-	if wasOneOff && f.describesService(d.Spec) {
+	if wasOneOff && f.describesService(d.Spec) && !f.setsOneOff() {
 		d.Spec.OneOff = false
 	}
 	return nil

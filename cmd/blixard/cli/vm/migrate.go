@@ -13,7 +13,7 @@ import (
 type migrateCmd struct {
 	Names   []string      `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	To      string        `placeholder:"NODE" help:"Target host (default: the host with the most free resources)." predictor:"node"`
-	Offline bool          `help:"Stop the VM, and start it on the target host."`
+	Offline bool          `help:"Stop the VM, and start it on the target host, unless it is a one-off."`
 	Cancel  bool          `help:"Cancel a move. The VM stays on its host."`
 	Within  time.Duration `placeholder:"TIME" help:"Maximum duration of the move (default 10m)."`
 }

@@ -23,11 +23,15 @@ func (f *SpecFlags) describesService(spec *blixardv1.VMSpec) bool {
 	return restarts || outlivesHost || hasClients
 }
 
+// setsOneOff reports whether --set decides about the field, so that no default applies.
+func (f *SpecFlags) setsOneOff() bool {
+	return slices.ContainsFunc(f.Set, func(assignment string) bool { return strings.HasPrefix(assignment, "one_off=") })
+}
+
 // dropUnsupportedOneOff removes the default of a one-off from a new VM while the cluster version is too low for it.
 // The cluster refuses a one-off that --set has asked for.
 func (f *SpecFlags) dropUnsupportedOneOff(cli *cmdclient.Client, d *draft.VM) error {
-	setsOneOff := func(assignment string) bool { return strings.HasPrefix(assignment, "one_off=") }
-	if !d.Spec.OneOff || slices.ContainsFunc(f.Set, setsOneOff) {
+	if !d.Spec.OneOff || f.setsOneOff() {
 		return nil
 	}
 

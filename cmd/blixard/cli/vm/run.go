@@ -123,7 +123,9 @@ func (c *RunCmd) attaches(stream string) bool {
 // CreateCmd is 'blixard create'.
 type CreateCmd struct{ RunCmd }
 
-func (*CreateCmd) Help() string { return "'blixard start' starts the VM. " + dockerDefaults }
+func (*CreateCmd) Help() string {
+	return "'blixard start' starts the VM. " + dockerDefaults + " " + oneOffDefault
+}
 
 func (c *CreateCmd) Run(open cmdclient.Opener) error {
 	hasFlagsOfRun := c.Detach || len(c.Attach) > 0 || !c.SigProxy

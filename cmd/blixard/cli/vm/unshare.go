@@ -99,7 +99,9 @@ func (c *unshareCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
-	shouldRun := vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	// A start would repeat the work of a one-off, or of a job that has finished.
+	isJob := vm.Spec.GetOneOff() || vm.Status.GetFinished()
+	shouldRun := vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED && !isJob
 	stopped, err := cli.API.VM.StopVM(cli.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision})
 	if err != nil {
 		return err

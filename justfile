@@ -8,7 +8,7 @@ default:
 demo *args:
     scripts/demo {{args}}
 
-# Set up, and run the tests (--quick: without root, network or QEMU)
+# Set up, and run the unit tests and three real guests (--quick: no guests; --all: a guest for each feature)
 test *flags:
     scripts/test {{flags}}
 

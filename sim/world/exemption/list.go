@@ -33,10 +33,11 @@ var (
 		Sentence: "A host trusts only the servers in its own stored list of servers.",
 	})
 	ServerOfLastGrant = add(Exemption{
-		Name:     "ServerOfLastGrant",
-		Excuses:  "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
-		Page:     "spec/security.md",
-		Sentence: "A host therefore trusts the servers that its last [lease](leases.md) renewal listed, and admits other nodes only with a [ticket](#tickets).",
+		Name:    "ServerOfLastGrant",
+		Excuses: "A host accepts a ticket of a former server, because it has had no Grant since the removal or the demotion.",
+		Page:    "spec/security.md",
+		Sentence: "A host therefore trusts the servers that are listed in the newest answer to its requests for a [lease](leases.md), " +
+			"and admits other nodes only with a [ticket](#tickets).",
 	})
 	RenewalAfterQuorumStop = add(Exemption{
 		Name:    "RenewalAfterQuorumStop",
@@ -192,8 +193,8 @@ var (
 		Name:    "ContainerDependencyTimesOut",
 		Excuses: "A container starts before its dependency is healthy.",
 		Page:    "spec/promises.md",
-		Sentence: "VMs and containers start in the order of `depends_on` after a failover, a reboot, a power cut and a restore, but wait for a dependency " +
-			"[only for a limited time](dependencies.md).",
+		Sentence: "A VM waits for a failed dependency [only for a limited time](dependencies.md), and so does [a container in a pod](pods.md#supervision), " +
+			"unless the container waits for a job to complete.",
 	})
 	RestoreBelievesLabels = add(Exemption{
 		Name:    "RestoreBelievesLabels",

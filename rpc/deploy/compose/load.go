@@ -1,8 +1,9 @@
 // Package compose reads compose files into a [specfile.Project].
 //
-// compose-go interpolates, merges and validates the files. This package adds two rules:
+// compose-go interpolates, merges and validates the files. This package adds three rules:
 //   - Each key is converted, reported as having no effect, or refused: see [Keys].
 //   - A file may come from a stranger, so each local path passes a [specfile.Machine] before it is read.
+//   - The work is limited, and not only the size of the files: see limits.go.
 package compose
 
 import (
@@ -47,11 +48,19 @@ type reader struct {
 	documents []document
 	malformed map[string]error // the syntax errors of files, by their relative paths
 	includes  int
+	expansion expansion
+	contents  map[contentSource][]byte // of secrets and configs, which many services may share
 	errors    specfile.Errors
 }
 
 func newReader(m specfile.Machine, dir string) *reader {
-	return &reader{Project: &specfile.Project{Dir: dir}, machine: m, malformed: map[string]error{}}
+	return &reader{
+		Project:   &specfile.Project{Dir: dir},
+		machine:   m,
+		malformed: map[string]error{},
+		expansion: expansion{sizes: map[place]int{}},
+		contents:  map[contentSource][]byte{},
+	}
 }
 
 // Load returns the project that compose files describe. The error is [specfile.Errors].
@@ -78,7 +87,11 @@ func DefaultName(dir string) string { return loader.NormalizeProjectName(filepat
 
 func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 	defer func() {
-		if p := recover(); p != nil { // compose-go asserts the types of some values before it validates them
+		switch p := recover().(type) {
+		case nil:
+		case *specfile.Error: // see loaderOptions
+			err = p
+		default: // compose-go asserts the types of some values before it validates them
 			err = fmt.Errorf("a value has the wrong type: %v", p)
 		}
 	}()
@@ -100,14 +113,14 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 		return err
 	}
 
-	// ModelToProject changes the model, so the keys as they were written are checked in a copy.
+	// toProject changes the model, so the keys as they were written are checked in a copy.
 	written := escapedCopy(model)
 
 	profiles := slices.Concat(o.Profiles, profilesOf(model, o.Services))
 	options := &loader.Options{Profiles: profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
 	const isExplicitName = true
 	options.SetProjectName(r.Name, isExplicitName)
-	r.model, err = loader.ModelToProject(model, options, details)
+	r.model, err = toProject(model, options, details)
 	if err != nil {
 		return err
 	}
@@ -156,7 +169,7 @@ func (r *reader) readProject(files types.IncludeConfig, env types.Mapping) (type
 
 	details := types.ConfigDetails{WorkingDir: files.ProjectDirectory, Environment: env.Clone().Merge(variables)}
 	for _, path := range files.Path {
-		content, err := r.readDocuments(path)
+		content, err := r.readDocuments(path, details.Environment)
 		if err != nil {
 			return types.ConfigDetails{}, err
 		}
@@ -190,8 +203,11 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 	const isMain = false
 	r.AddSource(file.Path, content, isMain)
 
+	if err := r.expansion.addVariableFile(string(content)); err != nil {
+		return inFile(r.Relative(file.Path), err)
+	}
 	if file.Format != "raw" {
-		return dotenv.ParseWithFormat(bytes.NewReader(content), r.Relative(file.Path), others, env.Resolve, file.Format)
+		return r.parseVariables(file, content, others, env)
 	}
 
 	// In the raw format a value is taken literally, and a name without one gets its value from env.
@@ -209,6 +225,23 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 	return nil
 }
 
+// parseVariables is readVariables for a file whose values are interpolated.
+func (r *reader) parseVariables(file types.EnvFile, content []byte, others, env types.Mapping) error {
+	// A lookup can't fail. After the limit is reached, it returns empty values, and the parser ends quickly.
+	var limitErr error
+	lookUp := func(name string) (string, bool) {
+		value, isSet := env[name]
+		limitErr = r.expansion.add(len(cmp.Or(value, others[name])))
+		if limitErr != nil {
+			return "", true
+		}
+		return value, isSet
+	}
+
+	err := dotenv.ParseWithFormat(bytes.NewReader(content), r.Relative(file.Path), others, lookUp, file.Format)
+	return cmp.Or(inFile(r.Relative(file.Path), limitErr), err)
+}
+
 // maxIncludes also ends cycles.
 const maxIncludes = 100
 
@@ -223,7 +256,7 @@ const (
 // loadModel merges the files of a project with those that they include. The library would read the .env files of
 // included projects without a hook. So we load these projects, and pass them on as files that the others override.
 func (r *reader) loadModel(ctx context.Context, details types.ConfigDetails, role projectRole) (mapping, error) {
-	options := r.loaderOptions(details.WorkingDir, role)
+	options := r.loaderOptions(details, role)
 	includes, err := readIncludes(ctx, details, options)
 	if err != nil {
 		return nil, err
@@ -256,17 +289,24 @@ func (r *reader) loadModel(ctx context.Context, details types.ConfigDetails, rol
 	return model, nil
 }
 
-// loaderOptions returns the options with which compose-go loads the files of a project in a directory.
-func (r *reader) loaderOptions(dir string, role projectRole) func(*loader.Options) {
+// loaderOptions returns the options with which compose-go loads the files of a project.
+func (r *reader) loaderOptions(details types.ConfigDetails, role projectRole) func(*loader.Options) {
 	return func(o *loader.Options) {
 		isExplicitName := r.Name != ""
 		o.SetProjectName(cmp.Or(r.Name, DefaultName(r.Dir)), isExplicitName)
 		o.SkipInclude = true
 		o.SkipNormalization = role != mainProject
 
-		bases := &baseLoader{reader: r, dir: dir}
+		bases := &baseLoader{reader: r, dir: details.WorkingDir, env: details.Environment, isRead: map[string]bool{}}
 		o.ResourceLoaders = []loader.ResourceLoader{bases}
-		o.Listeners = []loader.Listener{func(_ string, extends mapping) { bases.announced = extends["file"] != nil }}
+		o.Listeners = []loader.Listener{func(_ string, extends mapping) {
+			bases.announced = extends["file"] != nil
+
+			// A listener has no other way to stop the library.
+			if err := r.expansion.addExtends(fmt.Sprint(extends["service"]), r.documents, details.Environment); err != nil {
+				panic(err)
+			}
+		}}
 	}
 }
 
@@ -349,7 +389,9 @@ func escape(value any) any {
 type baseLoader struct {
 	*reader
 	dir       string
+	env       types.Mapping
 	announced bool
+	isRead    map[string]bool // the library also reads each base only once
 }
 
 func (b *baseLoader) Accept(path string) bool { return b.announced || filepath.IsAbs(path) }
@@ -371,9 +413,14 @@ func (b *baseLoader) readBase(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, err := b.readDocuments(resolved); err != nil {
+	if b.isRead[resolved] {
+		return resolved, nil
+	}
+
+	if _, err := b.readDocuments(resolved, b.env); err != nil {
 		return "", err
 	}
+	b.isRead[resolved] = true
 	return resolved, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/compose-spec/compose-go/v2/types"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -22,8 +23,8 @@ type document struct {
 	root *yaml.Node
 }
 
-// readDocuments returns the content of a compose file, and keeps its documents for locate.
-func (r *reader) readDocuments(path string) ([]byte, error) {
+// readDocuments returns the content of a compose file, and keeps its documents for locate. The file may use the variables of env.
+func (r *reader) readDocuments(path string, env types.Mapping) ([]byte, error) {
 	file := r.Relative(path)
 	content, err := r.machine.ReadFile(path)
 	r.AddSource(path, content, slices.Contains(r.mainFiles, path))
@@ -36,7 +37,18 @@ func (r *reader) readDocuments(path string) ([]byte, error) {
 			return content, err
 		}
 		r.documents = append(r.documents, document{file: file, root: doc.Content[0]})
+		if err := r.expansion.addDocument(r.documents[len(r.documents)-1], env); err != nil {
+			return nil, inFile(file, err)
+		}
 	}
+}
+
+// inFile returns an error, which may be nil, with a file as its position unless it has one.
+func inFile(file string, err error) error {
+	if mistake, ok := errors.AsType[*specfile.Error](err); ok {
+		mistake.File = cmp.Or(mistake.File, file)
+	}
+	return err
 }
 
 // maxBases limits the chain of extends that locate follows, and so also ends cycles.

@@ -152,10 +152,13 @@ func (s scope) convertNetwork(network types.NetworkConfig) *specfile.Network {
 	return &specfile.Network{Resource: s.resource(network.Name, network.External, network.Labels), Spec: spec}
 }
 
-// readContent returns the value of a secret or a config.
+// contentSource has the path of a file, or else the content itself.
+type contentSource struct{ file, text string }
+
+// readContent returns the value of a secret or a config. Equal values share their memory.
 func (s scope) readContent(object types.FileObjectConfig) []byte {
 	if object.File != "" && !object.External {
-		content, err := s.machine.ReadFile(object.File)
+		content, err := s.readOnce(contentSource{file: object.File})
 		if s.errors.Add(s.at("file"), err) {
 			return content
 		}
@@ -170,5 +173,21 @@ func (s scope) readContent(object types.FileObjectConfig) []byte {
 	if object.Environment != "" && content == "" {
 		s.errors.Add(s.at("environment"), errors.New("the variable "+object.Environment+" is not set"))
 	}
-	return []byte(content)
+	value, _ := s.readOnce(contentSource{text: content}) // only a file can fail
+	return value
+}
+
+func (r *reader) readOnce(source contentSource) (content []byte, err error) {
+	if content, isRead := r.contents[source]; isRead {
+		return content, nil
+	}
+
+	content = []byte(source.text)
+	if source.file != "" {
+		content, err = r.machine.ReadFile(source.file)
+	}
+	if err == nil {
+		r.contents[source] = content
+	}
+	return content, err
 }

@@ -127,6 +127,9 @@ func (c converter) convertVariables() {
 
 	fromFiles := types.Mapping{}
 	for _, file := range c.in.EnvFiles {
+		if c.expansion.isExceeded() {
+			break
+		}
 		err := c.readVariables(file, fromFiles, c.model.Environment.Clone().Merge(own))
 		if bool(file.Required) || !errors.Is(err, fs.ErrNotExist) {
 			c.errors.Add(c.at("env_file", filepath.Base(file.Path)), err)
@@ -146,6 +149,9 @@ const ContainerNameLabel = "blixard/container-name"
 func (c converter) convertLabels() {
 	labels := types.Mapping{}
 	for _, path := range c.in.LabelFiles {
+		if c.expansion.isExceeded() {
+			break
+		}
 		err := c.readVariables(types.EnvFile{Path: path}, labels, nil)
 		c.errors.Add(c.at("label_file", filepath.Base(path)), err)
 	}

@@ -38,7 +38,7 @@ func readDockerfile(b *specfile.Build) ([]byte, error) {
 	if b.Inline != "" {
 		return []byte(b.Inline), nil
 	}
-	return os.ReadFile(b.Dockerfile)
+	return readLimited(b.Dockerfile)
 }
 
 // baseImage matches the images that a Dockerfile names, after FROM or in --from=.
@@ -77,6 +77,10 @@ func argumentsOf(dockerfile string, flags []string) buildArguments {
 // The result is empty for other forms, and if it is too long for the name of an image: a hostile file could double it with each line.
 func (a buildArguments) expand(s string) string {
 	const maxBytes = 512
+	if len(s) > maxBytes { // the library's time grows with the square of the length
+		return ""
+	}
+
 	lookUp := func(name string) (string, bool) {
 		value, isSet := a[name]
 		return value, isSet

@@ -134,19 +134,27 @@ func (m *machine) Stat(path string) (fs.FileInfo, error) {
 	return os.Stat(path)
 }
 
-const maxFileBytes = 4 << 20
-
 func (m *machine) ReadFile(path string) ([]byte, error) {
 	path, err := m.check(path)
 	if err != nil {
 		return nil, err
 	}
+	content, err := readLimited(path)
+	if err == nil {
+		m.used[path] = true
+	}
+	return content, err
+}
+
+const maxFileBytes = 4 << 20
+
+// readLimited returns the content of a regular file that defines a project.
+func readLimited(path string) ([]byte, error) {
 	f, err := draft.OpenRegular(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	m.used[path] = true
 
 	content, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
 	if len(content) > maxFileBytes {

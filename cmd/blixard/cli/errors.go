@@ -47,6 +47,11 @@ func adaptExitCode(command *kong.Node, err error, code int) int {
 		return abi.ExitNotExecutable
 	}
 
+	// Docker's cp exits with 1 only if it has failed, and has no code for a copy that leaves something out.
+	if command.Name == "cp" && code == failure.ExitPartial {
+		return code
+	}
+
 	programDidNotStart := code > failure.ExitNotRun && code != failure.ExitInterrupted
 	isAboutResource := slices.Contains([]int{failure.ExitNotFound, failure.ExitConflict, failure.ExitPartial}, code)
 	isPlainErrorInDocker := code == failure.ExitUsage || code == failure.ExitNotRun || programDidNotStart

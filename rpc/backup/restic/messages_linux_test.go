@@ -7,7 +7,10 @@ import (
 )
 
 func TestOnlyTheVerdictOfResticIsAFailure(t *testing.T) {
-	const remote, local = "rest:http://127.0.0.1/", "/mnt/backup"
+	const (
+		remote = "rest:http://127.0.0.1/"
+		local  = "/mnt/backup"
+	)
 	retry := func(pack, reason string) string {
 		return fmt.Sprintf("Load(<data/%s>, 100, 0) returned error, retrying after 1s: %s\n", pack, reason)
 	}

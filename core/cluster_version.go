@@ -8,8 +8,8 @@ import (
 )
 
 // A cluster is upgraded node by node. Every message carries the highest cluster version that its sender
-// supports, and the leader records changes in the state. Apply raises the cluster version when a request first needs
-// it, if all members support it. Until then, newer binaries write only what older ones can read. They may decide differently at any time.
+// supports, and the leader records changes in the state. An admin raises the cluster version once all
+// members support it. Until then, newer binaries write only what older ones can read. They may decide differently at any time.
 
 // ErrBehind means that the node's binary does not support the cluster version. The node stops, because a server could
 // misread records or drop parts of them as the leader, and a host would ignore the new fields of its VMs.

@@ -585,7 +585,7 @@ func (l *leader) pushToHost(id uint64) {
 		VolumeRevision:   volumeRevision,
 		RootRevision:     host.RootRevision,
 
-		// The entry that raises the cluster version may also assign a VM with a new field, which an older host must not start.
+		// A VM may have a field of a newer cluster version, and an older host must not start it.
 		Settings: &logv1.Settings{ClusterVersion: l.state.Settings().GetClusterVersion()},
 	}
 	push.To, push.Assignments = l.state.Assignments(id, push.From)

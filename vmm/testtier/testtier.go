@@ -1,5 +1,5 @@
 // Package testtier supports the tests of all packages that need more than a unit test: it selects those that take too
-// long for scripts/test, and has a [Disk] whose power can be cut.
+// long for 'scripts/test --all', and has a [Disk] whose power can be cut.
 package testtier
 
 import (
@@ -21,7 +21,7 @@ func SkipUnlessSlow(t testing.TB) {
 	}
 }
 
-// SkipIfQuick keeps a test out of 'scripts/test --quick', which needs no root, network or QEMU, and doesn't wait.
+// SkipIfQuick keeps a test out of the unit tests, which need no root, network or QEMU, and don't wait.
 // Call it in the helper that provides such a thing, so that new tests follow the rule too.
 func SkipIfQuick(t testing.TB, needs string) {
 	t.Helper()
@@ -42,7 +42,7 @@ func Program(t testing.TB, name string) string {
 	return path
 }
 
-// Count returns the number of seeds or rounds that a test runs: usual in scripts/test, and slow in scripts/test-slow.
+// Count returns the number of seeds or rounds that a test runs: usual by default, and slow in scripts/test-slow.
 func Count(usual, slow uint64) uint64 {
 	if IsSlow() {
 		return slow

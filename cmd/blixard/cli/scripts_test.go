@@ -72,7 +72,7 @@ func TestCommandsOfUnitsAndHooksParse(t *testing.T) {
 // Scripts build their arguments from variables, so this test checks only the commands and the flags.
 func TestScriptsNameRealCommands(t *testing.T) {
 	commandLine := regexp.MustCompile("(?:^|[\\s=('\"`]|bin/)(blixard [a-z][^\n|;&()<>'\"`#]*)")
-	notCommand := regexp.MustCompile(`^blixard (machine \$|vsock \$|with the|in such|that wrote|cluster: |blixard$)`)
+	notCommand := regexp.MustCompile(`^blixard (machine \$|vsock \$|import Client$|with the|in such|that wrote|cluster: |blixard$)`)
 
 	sources := readSources(t, "scripts", "justfile", ".ci", ".github", "flake.nix", "nixflake", "web/src", "web/test",
 		"cmd/blixard/packaging", "cmd/blixard/e2e/manual", "docs/monitoring", "proto/blixard", "CHANGELOG.md", "SECURITY.md")

@@ -219,10 +219,8 @@ func (mon *Monitor) waitForGuest(ctx context.Context) (driver.State, error) {
 			return state, nil
 		}
 
-		select { // the hypervisor may still be starting
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, startPoll) { // the hypervisor may still be starting
 			return driver.NotRunning, fmt.Errorf("%s does not respond on its socket, or has no guest yet", mon.name)
-		case <-time.After(startPoll):
 		}
 	}
 }

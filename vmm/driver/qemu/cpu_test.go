@@ -9,14 +9,12 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/drivertest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // QEMU must start the best model that it has listed, and refuse a model and a flag that it has not listed.
 func TestQEMUAgreesWithItsListOfCPUs(t *testing.T) {
-	program, err := exec.LookPath("qemu-system-x86_64")
-	if err != nil {
-		t.Skip("QEMU is not installed")
-	}
+	program := testtier.Program(t, "qemu-system-x86_64")
 	cpus, err := Machine{Program: program}.QueryCPUs(t.Context())
 	if err != nil {
 		t.Fatal(err)

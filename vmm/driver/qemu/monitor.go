@@ -265,10 +265,8 @@ func (mon *Monitor) waitForClient(ctx context.Context) (*qmp.Client, error) {
 			return c, nil
 		}
 
-		select { // QEMU may still be starting
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 2*time.Millisecond) { // QEMU may still be starting
 			return nil, errNoQMP
-		case <-time.After(2 * time.Millisecond):
 		}
 	}
 }

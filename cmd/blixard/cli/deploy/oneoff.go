@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -25,6 +26,9 @@ func (c *Cmd) PrepareOneOff(cli *cmdclient.Client, o UpOptions) (*OneOff, error)
 	d, err := c.openCompose(cli.CommandContext(), cli.Flags, func() (*cmdclient.Client, error) { return cli, nil }, o)
 	if err != nil {
 		return nil, err
+	}
+	if d.src.files == nil {
+		return nil, failure.Usagef("a one-off command needs a compose file, and the source is %s", d.src.origin)
 	}
 
 	var prepared *OneOff

@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/ctxtime"
 )
 
 // A proposal is a plan with the description that the user sees and confirms.
@@ -50,10 +51,8 @@ func planWhenIdle(cli *cmdclient.Client, project *rollout.Project, options rollo
 			fmt.Fprintln(textOutput(cli), "Waiting, because "+output.OneLine(awaited)+".")
 			shown = awaited
 		}
-		select {
-		case <-cli.Context().Done():
+		if !ctxtime.Sleep(cli.Context(), time.Second) {
 			return plan, explainRefusal(err)
-		case <-time.After(time.Second):
 		}
 	}
 }

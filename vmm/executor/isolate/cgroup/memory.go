@@ -5,11 +5,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/procfile"
 )
 
 // LimitMemory sets the memory that all VMs may use together. It requires the controller memory.
@@ -32,8 +33,8 @@ func (t *Tree) ResidentBytes() uint64 { return residentBytes(t.vms()) }
 func (t *Tree) ReservedBytes(uid string) uint64 { return readNumber(t.vmDir(uid), "memory.min") }
 
 func residentBytes(dir string) uint64 {
-	stat := readFields(filepath.Join(dir, "memory.stat"))
-	return counterOf(stat, "anon") + counterOf(stat, "shmem")
+	stat := procfile.ReadTable(filepath.Join(dir, "memory.stat"))
+	return stat.Number("anon") + stat.Number("shmem")
 }
 
 // readNumber returns the value of a control file, or 0 if it can't be read.
@@ -73,15 +74,5 @@ func (t *Tree) WasOOMKilled(uid string) bool { return t.hasMemoryEvent(uid, "oom
 func (t *Tree) HasExceededLimit(uid string) bool { return t.hasMemoryEvent(uid, "oom") }
 
 func (t *Tree) hasMemoryEvent(uid, name string) bool {
-	return counterOf(readFields(filepath.Join(t.vmDir(uid), "memory.events")), name) > 0
-}
-
-// counterOf returns the number that follows a name, or 0.
-func counterOf(words []string, name string) uint64 {
-	i := slices.Index(words, name)
-	if i < 0 || i+1 == len(words) {
-		return 0
-	}
-	number, _ := strconv.ParseUint(words[i+1], 10, 64)
-	return number
+	return procfile.ReadTable(filepath.Join(t.vmDir(uid), "memory.events")).Number(name) > 0
 }

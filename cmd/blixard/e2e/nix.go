@@ -54,7 +54,13 @@ type nixMachine struct {
 // newNixCluster returns the stores for a cluster that has not started yet.
 func newNixCluster(t *testing.T) *nixCluster {
 	t.Helper()
-	c := &nixCluster{nixPrograms: filepath.Dir(testtier.Nix(t)), world: t.TempDir()}
+	return newNixClusterIn(t, t.TempDir())
+}
+
+// newNixClusterIn is newNixCluster with the directory of the world, which may have the stores of an earlier cluster.
+func newNixClusterIn(t *testing.T, world string) *nixCluster {
+	t.Helper()
+	c := &nixCluster{nixPrograms: filepath.Dir(testtier.Nix(t)), world: world}
 	c.nixDir = c.onMachine("nix")
 	c.ownDir = c.onMachine("own")
 	t.Cleanup(func() { makeWritable(c.world) })
@@ -64,7 +70,7 @@ func newNixCluster(t *testing.T) *nixCluster {
 		const script = "#!/bin/sh\n[ \"$*\" = --version ] || printf '%%s\\n' \"%s $*\" >>'%s'\nexec '%s' \"$@\"\n"
 		putFile(t, filepath.Join(c.world, "bin", name), fmt.Sprintf(script, name, c.onMachine("calls"), filepath.Join(c.nixPrograms, name)))
 	}
-	orPanic(0, errors.Join(os.Chmod(filepath.Join(c.world, "bin"), 0o755), os.Mkdir(c.onMachine(), 0o755)))
+	orPanic(0, errors.Join(os.Chmod(filepath.Join(c.world, "bin"), 0o755), os.MkdirAll(c.onMachine(), 0o755)))
 
 	c.client = c.machineNamed(t, "client")
 	if out, err := c.client.command("true").CombinedOutput(); err != nil {

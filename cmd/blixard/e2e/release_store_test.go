@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -68,31 +69,46 @@ func TestStoreRelease(t *testing.T) {
 	c.storeVMs()
 	c.storeBackups()
 	c.storeWaitingVMs()
-	for _, kind := range []string{"vm", "volume", "snapshot", "image", "network", "secret"} {
-		putFile(t, c.path(storedLists, kind+".json"), c.Must(kind, "list", "--output=json"))
-	}
-	c.Must("cluster", "save-state", c.path(storedLastBackup))
+	c.storeState("vm", "volume", "snapshot", "image", "network", "secret")
 
 	// After a kill, the last change is only in the write-ahead log.
 	c.Must("network", "create", "last")
+	c.crash()
+	c.pack(releaseArchive, "--owner=0", "--group=0")
+
+	keys := strings.Join(listKeys(t, *releaseSource), "\n") + "\n"
+	orPanic(0, os.WriteFile(filepath.Join(*storeRelease, releaseKeys), []byte(keys), 0o644))
+}
+
+// storeState stores the state of the cluster, and its lists of some kinds of resources.
+func (c *Cluster) storeState(kinds ...string) {
+	for _, kind := range kinds {
+		putFile(c.t, c.path(storedLists, kind+".json"), c.Must(kind, "list", "--output=json"))
+	}
+	c.Must("cluster", "save-state", c.path(storedLastBackup))
+}
+
+// crash kills all nodes. The daemons end first, so that none reports the end of a VM.
+func (c *Cluster) crash() {
 	for _, n := range c.nodes {
 		n.Kill()
 	}
 	for _, n := range c.nodes {
 		n.Lose()
 	}
+}
 
-	// Linux and its initrds are too large to keep. No VM that can start uses them.
+// pack writes the directory of the cluster to an archive of the release.
+func (c *Cluster) pack(name string, tarFlags ...string) {
+	// Linux, its initrds and real images are too large to keep.
 	orPanic(exec.Command("find", c.dir, "-path", "*/artifacts/*", "-size", "+1M", "-delete").Output())
 
-	archive := filepath.Join(*storeRelease, releaseArchive)
-	runTar(t, "-czf", archive, "-C", c.dir, "--sparse", "--owner=0", "--group=0", "--exclude=./n?/log", "--exclude=cache", ".")
+	archive := filepath.Join(*storeRelease, name)
+	args := []string{"-czf", archive, "-C", c.dir, "--sparse", "--exclude=n?/log", "--exclude=cache"}
+	runTar(c.t, slices.Concat(args, tarFlags, []string{"."})...)
 	if size := orPanic(os.Stat(archive)).Size(); size > mebibyte {
-		t.Errorf("the archive has %d bytes, which is too much to keep for each release", size)
+		c.t.Errorf("%s has %d bytes, which is too much to keep for each release", name, size)
 	}
-
-	keys := strings.Join(listKeys(t, *releaseSource), "\n") + "\n"
-	orPanic(0, os.WriteFile(filepath.Join(*storeRelease, releaseKeys), []byte(keys), 0o644))
 }
 
 // path returns the path of a file in the directory of the cluster.

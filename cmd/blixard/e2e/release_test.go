@@ -91,7 +91,7 @@ func TestLogOfReleaseGivesSameState(t *testing.T) {
 	})
 }
 
-func readBackup(t *testing.T, file string) *cluster.State {
+func readBackup(t testing.TB, file string) *cluster.State {
 	t.Helper()
 	_, state, err := cluster.ReadBackup(bytes.NewReader(orPanic(os.ReadFile(file))))
 	if err != nil {
@@ -104,18 +104,22 @@ func TestDataOfReleaseStayUsable(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, release string) {
-		// A machine runs only one daemon with the identity of a host, so the tests of two checkouts take turns.
-		eventually(t, 2*bootTimeout, "no other test uses the release", func() error {
-			lock, err := net.Listen("unix", "@blixard-test/release-"+filepath.Base(release))
-			if err == nil {
-				t.Cleanup(func() { lock.Close() })
-			}
-			return err
-		})
+		takeTurn(t, "release-"+filepath.Base(release)) // a machine runs only one daemon with the identity of a host
 
 		t.Run("data directories", func(t *testing.T) { continueStoredCluster(unpackRelease(t, release)) })
 		t.Run("backup file", func(t *testing.T) { restoreStoredFile(t, unpackRelease(t, release)) })
 		t.Run("repository", func(t *testing.T) { restoreStoredRepository(t, unpackRelease(t, release)) })
+	})
+}
+
+// takeTurn holds a lock of the machine until the end of the test, so that the tests of two checkouts take turns.
+func takeTurn(t *testing.T, name string) {
+	eventually(t, 4*bootTimeout, "no other test holds "+name, func() error {
+		lock, err := net.Listen("unix", "@blixard-test/"+name)
+		if err == nil {
+			t.Cleanup(func() { lock.Close() })
+		}
+		return err
 	})
 }
 
@@ -154,6 +158,18 @@ func continueStoredCluster(c *Cluster) {
 	c.Must("deploy", "--dry-run", "--exit-code", project)
 	c.Must("project", "rollback", "-y", project)
 	c.awaitDiary("diary", "diary: one two one.")
+
+	c.checkStoredClusterVersion()
+}
+
+// checkStoredClusterVersion requires that the cluster can still go back to the release.
+func (c *Cluster) checkStoredClusterVersion() {
+	c.t.Helper()
+	want := readBackup(c.t, c.path(storedLastBackup)).Settings().GetClusterVersion()
+	got := orPanic(stateOf(testContext(c.t), c.Node(1).Local())).Settings().GetClusterVersion()
+	if got != want {
+		c.t.Errorf("the cluster version has risen from %d to %d, although no request has used a new feature", want, got)
+	}
 }
 
 // confirmNewHardware waits until a host has a lease. On another machine than that of the release, the host could be
@@ -248,15 +264,22 @@ func (c *Cluster) checkStoredLists(stored *Cluster) {
 	c.t.Helper()
 	for _, file := range orPanic(os.ReadDir(stored.path(storedLists))) {
 		kind := strings.TrimSuffix(file.Name(), ".json")
-		var before, now any
-		orPanic(0, json.Unmarshal(orPanic(os.ReadFile(stored.path(storedLists, file.Name()))), &before))
-		orPanic(0, json.Unmarshal([]byte(c.Must(kind, "list", "--output=json")), &now))
+		c.checkStoredJSON(stored.path(storedLists, file.Name()), c.Must(kind, "list", "--output=json"))
+	}
+}
 
-		present := flattenJSON(kind, now)
-		for _, line := range flattenJSON(kind, before) {
-			if !slices.Contains(present, line) {
-				c.t.Errorf("the list lacks %s", line)
-			}
+// checkStoredJSON requires that an output has each value of the file that the release has written.
+func (c *Cluster) checkStoredJSON(file, output string) {
+	c.t.Helper()
+	var before, now any
+	orPanic(0, json.Unmarshal(orPanic(os.ReadFile(file)), &before))
+	orPanic(0, json.Unmarshal([]byte(output), &now))
+
+	name := strings.TrimSuffix(filepath.Base(file), ".json")
+	present := flattenJSON(name, now)
+	for _, line := range flattenJSON(name, before) {
+		if !slices.Contains(present, line) {
+			c.t.Errorf("the output lacks %s", line)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 var rewrite = flag.Bool("rewrite", false, "write all.txt from the source")
 
 // markCall matches a call up to its last argument, which is the name.
-var markCall = regexp.MustCompile(`(?s)\bmark\.Reach(?:If)?\(.*?"([a-z]+: [^"]+)"\)`)
+var markCall = regexp.MustCompile(`(?s)\bmark\.Reach(?:If)?\(.*?"([a-z-]+: [^"]+)"\)`)
 
 func marksInSource(t *testing.T) (names []string) {
 	t.Helper()

@@ -88,6 +88,14 @@ func (r *record) awaitsAgent() bool {
 	return r.Token != "" && !r.Resumed && !r.AgentUp
 }
 
+// isBooting reports whether the guest is known not to have finished its boot. Only containers and NixOS guests show that.
+func (r *record) isBooting() bool {
+	if r.GuestBoot != nil {
+		return r.GuestBoot.Report.GetState() == logv1.BootState_BOOT_STATE_BOOTING
+	}
+	return r.awaitsAgent()
+}
+
 // noteProgramExit sets AgentUp if the agent has reported the end of its guest. A short program may end before the
 // host has reached the agent.
 func (v *vm) noteProgramExit() {

@@ -83,10 +83,24 @@ func (h *Host) whyUnsupported(uid string, capability logv1.Capability) string {
 // ErrNoAgent means that the agent of a guest can't be reached.
 var ErrNoAgent = errors.New("the guest agent does not respond")
 
-// agentTimeout is how long the agent of a guest may take to respond, which includes a boot.
-const agentTimeout = 90 * time.Second
+const (
+	// agentTimeout is how long the agent of a guest may take to respond.
+	agentTimeout = 90 * time.Second
+	// bootingAgentTimeout replaces agentTimeout during a boot. A request must not give up on a start that the host
+	// still waits for, and the load of a template alone may take templateTimeout on a busy host.
+	bootingAgentTimeout = templateTimeout + 2*time.Minute
+)
 
-// WithAgent waits up to 90 seconds until the agent of a guest responds, and calls do with its connection. The error is
+// agentTimeoutOf returns how long a request waits for the agent of a VM.
+func (h *Host) agentTimeoutOf(uid string) time.Duration {
+	rec, _ := readRecord(h.paths.stateOf(uid)) // whyUnsupported has reported an error
+	if rec != nil && rec.isBooting() {
+		return bootingAgentTimeout
+	}
+	return agentTimeout
+}
+
+// WithAgent waits until the agent of a guest responds, and calls do with its connection. The error is
 // ErrNotRunning or ErrNoAgent if the agent can't be reached.
 func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
 	if err := h.checkRunning(uid); err != nil {
@@ -100,7 +114,8 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 	}
 
 	run := h.paths.runOf(uid)
-	pingCtx, cancel := context.WithTimeout(ctx, agentTimeout)
+	timeout := h.agentTimeoutOf(uid)
+	pingCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := h.agents.Ping(pingCtx, run)
 	switch {
@@ -111,7 +126,7 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 	case h.wasSuspendedSince(uid, time.Now()):
 		return errSuspended
 	case pingCtx.Err() != nil:
-		return fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout)
+		return fmt.Errorf("%w within %s", ErrNoAgent, timeout)
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ECONNREFUSED):
 		return fmt.Errorf("%w: the VM is starting or has ended", ErrNoAgent)
 	default:

@@ -63,8 +63,9 @@ func TestSystemdReportsItsBootToDeploy(t *testing.T) {
 		guests += guestLine(tc.name, "guest", "")
 	}
 	flake := c.projectFlake(guests, append(bootingLines(t), "initrd="+dir+"/${BLIXARD_NAME:-}")...)
+	c.commandLimit = 2 * bootTimeout // the deploy waits for an address as long as for the boot
 	for _, tc := range cases {
-		args := []string{"deploy", "-y", flake, "--only", tc.name, "--timeout", "5m"}
+		args := []string{"deploy", "-y", flake, "--only", tc.name, "--timeout", c.commandLimit.String()}
 		if tc.name == "initrd-only" {
 			args = append(args, "--boot-timeout", "40s")
 		}

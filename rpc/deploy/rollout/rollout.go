@@ -20,9 +20,9 @@ const (
 	defaultMonitorMs = 3000
 	// headStartMs limits the wait for a dependency that only has to start. The dependency may need the waiting service.
 	headStartMs = 15_000
-	// addressWaitMs is how long a guest may lack its address after it has booted.
-	addressWaitMs = 30_000
-	pollMs        = 200
+	// minAddressWaitMs is how long even a fast guest may lack its address after it has booted.
+	minAddressWaitMs = 30_000
+	pollMs           = 200
 )
 
 // Step is what the caller does next: report the events, wait for PauseMs, and send the request.
@@ -486,11 +486,22 @@ func (r *Rollout) judgeAddresses(t task, vm *progress, nowMs int64) (bool, *Erro
 	if vm.offlineMs == nil {
 		vm.offlineMs = &nowMs
 	}
-	if nowMs-*vm.offlineMs < addressWaitMs {
+	if nowMs-*vm.offlineMs < r.addressWaitMs(vm) {
 		return false, nil
 	}
 	return false, t.problem("has "+t.bootVerb(vm.seen)+", but has no network", "the guest has not configured its address "+strings.Join(missing, ", ")+
 		`; it needs DHCP (networking.useDHCP), or interfaces = [ { network = "none"; } ] in blixard.vms if it should have no network`)
+}
+
+// addressWaitMs returns how long a guest may lack its address. The DHCP client of a guest on a busy host is as slow as
+// the boot was, so it gets that time again. A fixed long wait would delay the rollback of each system without a network.
+func (r *Rollout) addressWaitMs(vm *progress) int64 {
+	if vm.runsMs == nil { // the guest had booted at the first sight
+		return minAddressWaitMs
+	}
+
+	bootMs := min(*vm.offlineMs-*vm.runsMs, r.plan.Options.BootTimeoutMs)
+	return max(bootMs, minAddressWaitMs)
 }
 
 // hasEarlierSystem reports whether a VM is on its way back. The faults that the earlier system has had must not block that.

@@ -17,15 +17,16 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// leaveFree uses all free space except some bytes, and returns a function that releases it.
+// leaveFree uses all free space except some bytes, and returns a function that releases it. The disk is never
+// fuller than that, because a guest that writes meanwhile would be paused, or lose its mirror.
 func (d loopDisk) leaveFree(bytes int64) (release func()) {
-	spared := orPanic(os.CreateTemp(d.Dir, "spared"))
-	orPanic(0, unix.Fallocate(int(spared.Fd()), 0, 0, bytes))
-	orPanic(0, spared.Close())
+	filler := orPanic(os.CreateTemp(d.Dir, "filler"))
+	defer filler.Close()
 
-	release = d.fill()
-	orPanic(0, os.Remove(spared.Name()))
-	return release
+	var fs unix.Statfs_t
+	orPanic(0, unix.Statfs(d.Dir, &fs))
+	orPanic(0, unix.Fallocate(int(filler.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-bytes))
+	return func() { orPanic(0, os.Remove(filler.Name())) }
 }
 
 // stallRig is three hosts with disks of their own, and the VM db, which keeps writing.
@@ -242,9 +243,11 @@ func TestVMWithCopiesIsPausedUntilAHostHasSpace(t *testing.T) {
 		r.awaitText("moves only to a host with an in-sync copy and free space", "vm", "explain", "db")
 	}
 
+	// A slow guest is paused just below the limit of the writer's disk, and then writes no more. So the mirror has
+	// less space, or else it might stay just above its own limit, and the VM would rightly move there.
 	const nearlyFull = 400 << 20 // a twentieth of a disk
+	releaseMirror := r.disks[r.mirror].leaveFree(nearlyFull + 40<<20)
 	releaseWriter := r.disks[r.writer].leaveFree(nearlyFull + 45<<20)
-	releaseMirror := r.disks[r.mirror].leaveFree(nearlyFull + 45<<20)
 	r.Must("exec", "-d", "db", "dd", "if=/dev/zero", "of=/data/large", "bs=1M", "count=100", "conv=fsync")
 	awaitPause()
 

@@ -41,6 +41,8 @@ volumes:
 	c.awaitOutput(`^\S+\n$`, "exec", "writer", "sh", "-c", "sync && cat /data/boots")
 	firstBoot := c.Must("exec", "writer", "sh", "-c", "sync && cat /data/boots")
 
+	// On a busy machine, the sync may have dropped a slow mirror, which then has to catch up.
+	c.AwaitOutput("All VMs would run again", "cluster", "rehearse", "--lose", "any")
 	lost := c.HostOf("writer")
 	lost.Lose()
 	c.Await("writer", bootTimeout, "runs elsewhere", func(vm *logv1.VM, node string) bool {

@@ -242,7 +242,7 @@ func (c *Cluster) HostOf(vm string) *Node {
 	return c.Named(node)
 }
 
-// Await waits at most d until a VM satisfies a predicate.
+// Await waits until a VM satisfies a predicate, with the time limit of Eventually.
 func (c *Cluster) Await(name string, d time.Duration, what string, is func(v *logv1.VM, node string) bool) {
 	c.t.Helper()
 	c.Eventually(d, name+" "+what, func() error {
@@ -297,7 +297,7 @@ func (c *Cluster) AwaitReady() {
 	})
 }
 
-// Eventually calls try until it succeeds, and fails the test after d.
+// Eventually calls try until it succeeds, and fails the test after d, or later on a busy machine.
 func (c *Cluster) Eventually(d time.Duration, what string, try func() error) {
 	c.t.Helper()
 	d = max(d, c.commandLimit)

@@ -32,7 +32,7 @@ func (r result) String() string { return fmt.Sprintf("exit %d\n%s%s", r.code, r.
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	args = slices.Concat(c.wrapper, []string{filepath.Join(cmp.Or(c.programs, bin), "blixard")}, args)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TIMEOUT=60s", "BLIXARD_TOKEN="+c.tls.Bearer())
+	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TIMEOUT="+stretch(time.Minute).String(), "BLIXARD_TOKEN="+c.tls.Bearer())
 	cmd.Env = append(cmd.Env, c.env...)
 	return cmd
 }
@@ -69,7 +69,7 @@ func runAndCapture(t testing.TB, cmd *exec.Cmd, input string) result {
 // Must runs a command line that has to succeed, and returns what it printed.
 func (c *Cluster) Must(args ...string) string {
 	c.t.Helper()
-	r := c.Run(args...)
+	r := c.Run(stretchTimeoutFlag(args)...)
 	if r.code != 0 {
 		c.t.Fatalf("blixard %s: %v", strings.Join(args, " "), r)
 	}

@@ -92,7 +92,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 	testtier.StopProcess(t, state.Shim.PID)
 	host.Kill()
 	killed := sinceBoot()
-	c.Eventually(leaseOf(vm)+killSlack, "the end of QEMU", func() error {
+	atTheLatest(t, leaseOf(vm)+killSlack, "the end of QEMU", func() error {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", state.VM.PID)); err == nil {
 			return fmt.Errorf("process %d is there", state.VM.PID)
 		}

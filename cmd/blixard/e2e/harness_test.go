@@ -4,6 +4,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -28,6 +29,23 @@ func TestWitnessDetectsOverlap(t *testing.T) {
 	write("1-1 1 a 100 /x\n1-1 2 b 150 /y\n1-1 2 b 160 /y\n1-1 3 d 170 /y\n1-1 1 a 200 /x\n")
 	if passes() {
 		t.Error("a short life within a long one was not seen")
+	}
+}
+
+func TestTimeLimitsGrowWithTheLoad(t *testing.T) {
+	for name, test := range map[string]struct {
+		limit        time.Duration
+		tasksPerCore float64
+		want         time.Duration
+	}{
+		"an idle machine keeps the limit":    {time.Minute, 0.2, time.Minute},
+		"three tasks on a core triple it":    {time.Minute, 3, 3 * time.Minute},
+		"a test that hangs still ends":       {time.Minute, 50, bootTimeout},
+		"a very long limit is not shortened": {time.Hour, 3, time.Hour},
+	} {
+		if got := stretchBy(test.limit, test.tasksPerCore); got != test.want {
+			t.Errorf("%s: the limit is %s, want %s", name, got, test.want)
+		}
 	}
 }
 

@@ -220,7 +220,7 @@ func TestNewClusterSetsTheDisksOfTheEarlierOneAside(t *testing.T) {
 	n := c.Node(1)
 	c.Must("volume", "create", "data", "--size", "16", "--node", "n1")
 	volume := filepath.Base(copyDirs(n)[0])
-	clusterID := orPanic(n.Status()).GetId()
+	clusterID := n.awaitStatus().GetId()
 
 	n.loseDatabase()
 	n.must(n.Start().Await().Init(testContext(t), nil))

@@ -54,11 +54,18 @@ func (n *Node) must(err error) {
 // Await waits until the daemon responds.
 func (n *Node) Await() *Node {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	_, err := n.Node.Await(ctx)
-	n.must(err)
+	n.awaitStatus()
 	return n
+}
+
+// awaitStatus returns the node's own view of the cluster. A single call of Status can time out on a busy machine.
+func (n *Node) awaitStatus() *blixardv1.Cluster {
+	n.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), stretch(30*time.Second))
+	defer cancel()
+	status, err := n.Node.Await(ctx)
+	n.must(err)
+	return status
 }
 
 // Join adds the node to the cluster of another node.
@@ -77,7 +84,7 @@ func (n *Node) Stop() {
 	if !n.Alive() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), stretch(20*time.Second))
 	defer cancel()
 	n.must(n.Node.Stop(ctx))
 	if state := n.ExitState(); !state.Success() {
@@ -137,10 +144,7 @@ func (n *Node) Client() *client.Client {
 // Identity returns the string from which a host derives the names of its cgroups and links.
 func (n *Node) Identity() string {
 	n.t.Helper()
-	s, err := n.Status()
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	s := n.awaitStatus()
 	for _, m := range s.GetStatus().GetNodes() {
 		if m.GetName() == n.Name {
 			return s.GetId() + " " + m.GetUid()

@@ -60,7 +60,7 @@ func TestRestoreFromSheetLosesNothingToFaults(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"correct the password in the sheet"}, "cluster", "restore", "-y", mistyped)
 	c.Fails(failure.ExitNotFound, []string{"no backup"}, append(restore, "--at", "2020-01-01")...)
 	c.Fails(failure.ExitUsage, []string{"archive", "accept-disks", "needs a confirmation"}, "cluster", "restore", sheet)
-	if id := orPanic(c.Node(1).Status()).Id; id != "" || describeTree(repository) != untouched {
+	if id := c.Node(1).awaitStatus().Id; id != "" || describeTree(repository) != untouched {
 		t.Fatalf("the node is in the cluster %q, and the repository is now\n%s\nwant\n%s", id, describeTree(repository), untouched)
 	}
 

@@ -257,7 +257,7 @@ func TestOldMachineEndsItsVMsAtTheProof(t *testing.T) {
 func checkForgedProofIsRejected(t *testing.T, n *Node) {
 	t.Helper()
 	forger := orPanic(mtls.NewAuthority("", time.Now()))
-	proof := orPanic(forger.ProveRestore(orPanic(n.Status()).Id, 2))
+	proof := orPanic(forger.ProveRestore(n.awaitStatus().Id, 2))
 	if status := sendProof(t, n, proof); status != http.StatusForbidden {
 		t.Errorf("a forged proof gets the status %d", status)
 	}

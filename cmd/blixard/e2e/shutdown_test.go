@@ -88,7 +88,7 @@ func TestShutdownMovesVMWithoutData(t *testing.T) {
 	c.Must(pushGuest(c)("web", "--lease", "5m")...)
 	n := c.HostOf("web")
 	c.shutDown(n)
-	if orPanic(n.Status()).GetStatus().GetLeader() == n.Name {
+	if n.awaitStatus().GetStatus().GetLeader() == n.Name {
 		t.Errorf("%s still leads", n.Name)
 	}
 	n.Stop()

@@ -27,7 +27,7 @@ func (c *Cluster) runDrill(sheet string, flags ...string) (spare *Cluster, repor
 	spare.Add(append([]string{"--disk", "102400"}, flags...)...).Start().Await()
 
 	report = spare.Must("cluster", "restore", "--trial", sheet)
-	if orPanic(spare.Node(1).Status()).Id == orPanic(c.Leader().Status()).Id || spare.presentCA() == c.presentCA() {
+	if spare.Node(1).awaitStatus().Id == c.Leader().awaitStatus().Id || spare.presentCA() == c.presentCA() {
 		c.t.Fatal("the trial has the id or the CA of the real cluster")
 	}
 	return spare, report

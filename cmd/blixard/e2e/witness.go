@@ -113,7 +113,7 @@ func (c *Cluster) isBeating(uid string) bool {
 // one. The VM may be only suspended.
 func (c *Cluster) awaitEnd(uid string, d time.Duration) time.Duration {
 	c.t.Helper()
-	c.Eventually(d, "the end of "+uid, func() error {
+	atTheLatest(c.t, d, "the end of "+uid, func() error {
 		if c.isBeating(uid) {
 			return fmt.Errorf("it lives")
 		}

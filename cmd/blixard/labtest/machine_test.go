@@ -10,11 +10,9 @@ import (
 	"time"
 )
 
-// Under emulation, an installation takes minutes, and so does the return of all guests after a boot.
-const (
-	commandTimeout = 15 * time.Minute
-	awaitTimeout   = 5 * time.Minute
-)
+// commandTimeout only ends a command or a wait that hangs. Under emulation, an installation takes minutes, and so does
+// the return of all guests after a boot.
+const commandTimeout = 15 * time.Minute
 
 // machine is a login on a machine of the lab. The methods end the test if they fail.
 type machine struct {
@@ -143,9 +141,9 @@ func (m machine) await(pattern, script string) {
 			m.log(script, out, start)
 			return
 		}
-		if time.Since(start) > awaitTimeout {
+		if time.Since(start) > commandTimeout {
 			m.log(script, out, start)
-			m.t.Fatalf("the output does not match %q after %v (error: %v)", pattern, awaitTimeout, err)
+			m.t.Fatalf("the output does not match %q after %v (error: %v)", pattern, commandTimeout, err)
 		}
 	}
 }

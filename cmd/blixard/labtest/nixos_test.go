@@ -50,7 +50,8 @@ func testNixOS(m machine) {
 		}
 
 		if hypervisor == "firecracker" { // which has no power-off of its own
-			m.run("blixard vm start greeter; until blixard exec greeter true; do sleep 20; done") // takes longer than await waits
+			m.run("blixard --timeout 10m vm start greeter")
+			m.await("", "blixard exec greeter true")
 			guest := m.run(listGuests)
 			m.run("blixard exec greeter systemctl --no-block poweroff")
 			m.await("", "test ! -e /proc/"+guest)

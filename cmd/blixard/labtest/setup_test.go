@@ -41,9 +41,11 @@ func (m machine) ensureImage() {
 func (m machine) ensureVM(hypervisor string) {
 	m.t.Helper()
 	m.ensureImage()
-	if !m.succeeds("blixard start " + hypervisor) {
-		m.run(fmt.Sprintf("blixard run -d --name %[1]s --hypervisor %[1]s -v %[1]s:/data -m 256m --restart always --stop-timeout 2m busybox:1 %s",
-			hypervisor, historyProgram))
+	if m.succeeds("blixard vm get " + hypervisor) {
+		m.run("blixard --timeout 10m start " + hypervisor)
+	} else {
+		m.run(fmt.Sprintf("blixard --timeout 10m run -d --name %[1]s --hypervisor %[1]s -v %[1]s:/data -m 256m --restart always "+
+			"--stop-timeout 2m busybox:1 %s", hypervisor, historyProgram))
 	}
 	m.await("^started$", "blixard exec "+hypervisor+" tail -n 1 /history")
 }

@@ -223,7 +223,8 @@ func (s *scene) checkRunVolume() {
 
 	s.Must("vm", "stop", "box")
 	s.Must(append([]string{"create"}, s.boxArgs("next")...)...)
-	if got, want := volumeOf("next"), volumeOf("box"); got != want {
+	want := volumeOf("box")
+	if got := volumeOf("next"); got != want {
 		s.t.Errorf("the same local directory now leads to the volume %s, want %s", got, want)
 	}
 }

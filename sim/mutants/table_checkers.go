@@ -224,6 +224,19 @@ var checkerBugs = []Mutant{
 		Name: "ServersRaise", What: "the cluster is raised when its servers are upgraded, whatever its hosts are",
 		Caught: []string{raised}, Harder: sim.Upgrades,
 	},
+	{
+		Name: "FieldBeforeVersion", What: "the cluster stores a field of a newer cluster version",
+		Caught: []string{check.OnlyFormatsOfVersion, refusals.Refused}, Config: atFirstVersion, Story: createOneOffBeforeRaise,
+	},
+	// one-offs
+	{
+		Name: "OneOffReturns", What: "a host starts a one-off again after a power cut",
+		Caught: []string{check.AtMostOnce}, Story: cutPowerOfOneOff,
+	},
+	{
+		Name: "OneOffFailsOver", What: "the cluster gives the one-off of a lost host to another host",
+		Caught: []string{check.AtMostOnce}, Story: loseHostOfOneOff,
+	},
 	// logs
 	{
 		Name: "EntriesCorrupted", What: "one server gets other log entries than the rest",

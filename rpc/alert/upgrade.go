@@ -9,12 +9,12 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// waitingRepairs has the repaired defaults that stay as they were until the cluster has their version.
+// waitingRepairs has the repaired defaults that stay as they were until the cluster has their version. Each describes the old behaviour.
 var waitingRepairs = []struct {
 	version uint32
 	what    string
 }{
-	{vmspec.OneOffClusterVersion, "new commands of 'run' and 'compose run' are not repeated after a reboot or a failover"},
+	{vmspec.OneOffClusterVersion, "a command of 'run' or 'compose run' is still repeated after a reboot or a failover"},
 }
 
 // ofUpgrade returns an alert if all members support a higher cluster version, for which repairs wait.
@@ -34,7 +34,7 @@ func ofUpgrade(view *cluster.State) []*blixardv1.Alert {
 	return []*blixardv1.Alert{{
 		Type:    upgradeUnfinished,
 		Subject: "cluster",
-		Message: fmt.Sprintf("all nodes are upgraded, but these repairs wait for cluster version %d: %s",
+		Message: fmt.Sprintf("all nodes are upgraded, but until the cluster has version %d, %s",
 			cluster.MaxClusterVersion, strings.Join(waiting, "; ")),
 		Advice: fmt.Sprintf("run 'blixard cluster settings update --cluster-version %d'; no node can return to the older Blixard afterwards",
 			cluster.MaxClusterVersion),

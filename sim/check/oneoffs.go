@@ -9,17 +9,23 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
-// AtMostOnce is the promise about one-offs.
-const AtMostOnce = "a one-off boots at most once for each request"
+// The promises about one-offs.
+const (
+	AtMostOnce  = "a one-off boots at most once for each request"
+	KeepsOwnEnd = "a one-off that ends by itself is not shown as interrupted"
+)
 
 // oneOffsChecker counts the boots of each VM that has always been a one-off, on all hosts and across restores of the cluster.
 // The creation permits one boot. So does each start, restart and update with a restart, and each return to an earlier kernel.
 // An unused permission stays, because a host may get several requests late. So no two boots may be for the same request either.
 type oneOffsChecker struct {
-	vms map[string]*oneOffHistory // by uid
+	vms     map[string]*oneOffHistory // by uid
+	stopped map[shim.Instance]bool    // a daemon has issued a Stop or a Kill
 }
 
 type oneOffHistory struct {
@@ -39,9 +45,18 @@ type oneOffRequest struct {
 
 func (ck *oneOffsChecker) subscribe(w *env) {
 	ck.vms = map[string]*oneOffHistory{}
-	w.onEntry(func(_ *env, latest *newest.State) {
+	ck.stopped = map[shim.Instance]bool{}
+	w.onEntry(func(w *env, latest *newest.State) {
 		for _, c := range latest.ChangedVMs {
+			ck.checkInterruption(w, c)
 			ck.observe(c.New)
+		}
+	})
+	on(w, func(e world.NodeStepped) {
+		for _, action := range e.Output.Actions {
+			if isOneOf(action.Verb, vmm.Stop, vmm.Kill) {
+				ck.stopped[action.Instance] = true
+			}
 		}
 	})
 
@@ -53,6 +68,33 @@ func (ck *oneOffsChecker) subscribe(w *env) {
 	w.onGap(func(*cluster.State) { observeAll() })
 	on(w, func(world.StateLoaded) { observeAll() })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+}
+
+// checkInterruption compares an interruption that a host reports with the exit that its shim has recorded. A user
+// would repeat the finished work of a one-off that is wrongly shown as interrupted.
+func (ck *oneOffsChecker) checkInterruption(w *env, change newest.VMChange) {
+	vm := change.New
+	staysOnHost := vm.GetPlacement() != nil && change.Old != nil && placedAt(vm) == placedAt(change.Old)
+	if !staysOnHost || vocab.ReasonOf(vm.Status) != vocab.Interrupted || showsInterruption(change.Old) || !isInterruptedOneOff(vm) {
+		return
+	}
+
+	host := w.ByID(vm.Placement.NodeId)
+	if host == nil {
+		return
+	}
+	dir, hasDir := host.Dirs.Get(vm.Uid)
+	if !hasDir || dir.Exit == nil {
+		return
+	}
+
+	instance := dir.Exit.Instance
+	isReported := instance.Index == placedAt(vm) && instance.Attempt == vm.Status.Attempt
+	hasExited := dir.Reason == "" && isOneOf(dir.Exit.Reason, shim.ReasonExited, shim.ReasonSignaled)
+	wasEndedByHost := ck.stopped[instance] || vm.Migration != nil // the source of a live move ends without a Stop
+	if isReported && hasExited && !wasEndedByHost {
+		w.FailRun(KeepsOwnEnd, "%s: %s has ended with %+v, and its status is %v", host.Name, instance, dir.Exit, vm.Status)
+	}
 }
 
 // observe adds the requests since the previous record of a VM, which may be nil.

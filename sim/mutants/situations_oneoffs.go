@@ -84,6 +84,17 @@ func restoreClusterWithOneOff(s *sim.Story) {
 	interruptOneOff(s, sim.OpenVM(), func(*world.Machine) { s.RestoreAfter(func() {}) })
 }
 
+func crashOneOff(s *sim.Story) {
+	s.UploadImage()
+	s.MustDo(client.Create, "job", asOneOff(sim.WaitVM()))
+	_, host := s.AwaitRunning("job")
+
+	s.Inject(fault.GuestCrash{Node: host.Number()})
+	s.Wait(10 * time.Second)
+	job := s.Newest.VMs["job"]
+	require(s, "the one-off shows its own end", record.HasFinished(job) && vocab.ReasonOf(job.Status) == vocab.Crashed)
+}
+
 func createOneOffBeforeRaise(s *sim.Story) {
 	s.UploadImage()
 	create := func() *logv1.Error {

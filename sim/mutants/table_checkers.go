@@ -237,6 +237,10 @@ var checkerBugs = []Mutant{
 		Name: "OneOffFailsOver", What: "the cluster gives the one-off of a lost host to another host",
 		Caught: []string{check.AtMostOnce}, Story: loseHostOfOneOff,
 	},
+	{
+		Name: "OneOffNeverEnds", What: "a host reports each end of a one-off as an interruption",
+		Caught: []string{check.KeepsOwnEnd}, Story: crashOneOff,
+	},
 	// logs
 	{
 		Name: "EntriesCorrupted", What: "one server gets other log entries than the rest",

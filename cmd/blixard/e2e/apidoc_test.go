@@ -33,6 +33,9 @@ curl() {
 `
 	commands := 0
 	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+		if strings.Contains(block[1], "/src/blixard") { // scripts/test-install-clients installs from a clone
+			continue
+		}
 		for _, command := range strings.Split("\n"+block[1], "\n$ ")[1:] {
 			script += strings.ReplaceAll(command, "127.0.0.1:7946", c.Node(1).Address) + "\n"
 			commands++

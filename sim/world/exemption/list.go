@@ -62,7 +62,7 @@ var (
 		Name:     "DisplacedAnswer",
 		Excuses:  "A request id expires early, because the cluster has too many answers.",
 		Page:     "spec/requests.md",
-		Sentence: "Above that limit, the cluster forgets the oldest answer of the user for whom it stores the most answers.",
+		Sentence: "Above that limit, the cluster forgets the oldest answer of the user with the most stored answers.",
 	})
 	DroppedEvent = add(Exemption{
 		Name:     "DroppedEvent",

@@ -72,7 +72,7 @@ var forbiddenImports = []struct{ from, to, except, reason string }{
 var purePackages = []string{
 	"core", "core/access", "core/cluster", "core/copies", "core/index", "core/lifecycle", "core/member", "core/network", "core/placement",
 	"core/record", "core/rehearse", "core/schedule", "core/sorted", "core/text", "core/vmspec",
-	"core/backup", "core/backup/calendar", "proto/vocab", "rpc/deploy/rollout", "rpc/tails",
+	"core/backup", "core/backup/calendar", "proto/advice", "proto/vocab", "rpc/deploy/rollout", "rpc/tails",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/mark", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",
 }
 

@@ -39,6 +39,6 @@ var (
 		"a process has no guest agent, so it can't get secrets",
 		"use a container image, or let the program read a file of its host")
 	ValueHidden = define("ValueHidden",
-		"the variable %[1]s has the value (hidden), which viewers see in place of each value",
-		"write the real value, or read the spec again with a role that may change the VM")
+		"%[1]s has the value (hidden), which Blixard shows in place of a value that a role may not read",
+		"write the real value, or read the resource again with a role that may change it")
 )

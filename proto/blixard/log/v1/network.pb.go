@@ -1163,7 +1163,9 @@ type NetworkConfig struct {
 	// A /48 of unique local addresses, which contains the IPv6 ranges of all networks.
 	Cidr6 string `protobuf:"bytes,2,opt,name=cidr6,proto3" json:"cidr6,omitempty"`
 	// See Settings.
-	BlockLan      bool `protobuf:"varint,3,opt,name=block_lan,json=blockLan,proto3" json:"block_lan,omitempty"`
+	BlockLan bool `protobuf:"varint,3,opt,name=block_lan,json=blockLan,proto3" json:"block_lan,omitempty"`
+	// All hosts accept the sources that stand for clients with a public address. Set from cluster version 2.
+	PublicSources bool `protobuf:"varint,2000,opt,name=public_sources,json=publicSources,proto3" json:"public_sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1215,6 +1217,13 @@ func (x *NetworkConfig) GetCidr6() string {
 func (x *NetworkConfig) GetBlockLan() bool {
 	if x != nil {
 		return x.BlockLan
+	}
+	return false
+}
+
+func (x *NetworkConfig) GetPublicSources() bool {
+	if x != nil {
+		return x.PublicSources
 	}
 	return false
 }
@@ -1820,11 +1829,12 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\rremoved_peers\x18\t \x03(\x04R\fremovedPeers\x12+\n" +
 	"\x11removed_endpoints\x18\n" +
 	" \x03(\tR\x10removedEndpoints\x12<\n" +
-	"\x1aremoved_floating_addresses\x18\v \x03(\tR\x18removedFloatingAddresses\"V\n" +
+	"\x1aremoved_floating_addresses\x18\v \x03(\tR\x18removedFloatingAddresses\"~\n" +
 	"\rNetworkConfig\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x14\n" +
 	"\x05cidr6\x18\x02 \x01(\tR\x05cidr6\x12\x1b\n" +
-	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\"\xed\x02\n" +
+	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\x12&\n" +
+	"\x0epublic_sources\x18\xd0\x0f \x01(\bR\rpublicSources\"\xed\x02\n" +
 	"\x04Peer\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

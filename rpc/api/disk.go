@@ -234,6 +234,6 @@ func (s diskService) sendToHost(ctx context.Context, v *logv1.ClusterVolume, nex
 	if host == nil {
 		return errors.New("the volume's host was removed")
 	}
-	err = s.hosts.WriteDisk(ctx, host, v.Uid, next)
+	_, err = s.hosts.WriteDisk(ctx, host, v.Uid, next) // only the archive of a directory has omissions
 	return err
 }

@@ -261,31 +261,35 @@ func (s guestService) CopyToVM(
 		return nil, err
 	}
 
+	var leftOut []string
 	err := s.callGuest(ctx, guestCall{
 		name:      h.Name,
 		uid:       h.Uid,
 		auditKind: logv1.AuditKind_AUDIT_KIND_COPY_TO,
-		withAgent: func(ctx context.Context, c *agent.Client) error {
+		withAgent: func(ctx context.Context, c *agent.Client) (err error) {
 			archive := chunk.NewReader(func() ([]byte, error) {
 				m, err := chunk.Receive(stream)
 				return m.GetData(), err
 			})
-			return c.CopyTo(ctx, agent.Copy{Path: h.Path, Directory: h.Directory, KeepOwners: h.KeepOwners}, archive)
+			leftOut, err = c.CopyTo(ctx, agent.Copy{Path: h.Path, Directory: h.Directory, KeepOwners: h.KeepOwners}, archive)
+			return err
 		},
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
-			return relayCopyTo(ctx, host, stream)
+			resp, err := relayCopyTo(ctx, host, stream)
+			leftOut = resp.GetLeftOut()
+			return err
 		},
 	})
-	return &blixardv1.CopyToVMResponse{}, err
+	return &blixardv1.CopyToVMResponse{LeftOut: leftOut}, err
 }
 
 // relayCopyTo copies the current message of a client, and all further ones, to the host of its VM.
 func relayCopyTo(
 	ctx context.Context, host blixardv1connect.GuestServiceClient, stream *connect.ClientStream[blixardv1.CopyToVMRequest],
-) error {
+) (*blixardv1.CopyToVMResponse, error) {
 	to, err := host.CopyToVM(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	for to.Send(stream.Msg()) == nil { // CloseAndReceive reports why Send failed
@@ -294,11 +298,9 @@ func relayCopyTo(
 		}
 	}
 	if err := stream.Err(); err != nil {
-		return err
+		return nil, err
 	}
-
-	_, err = to.CloseAndReceive()
-	return err
+	return to.CloseAndReceive()
 }
 
 func (s guestService) CopyFromVM(
@@ -314,7 +316,11 @@ func (s guestService) CopyFromVM(
 		auditKind: logv1.AuditKind_AUDIT_KIND_COPY_FROM,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			archive := chunk.Writer(func(b []byte) error { return stream.Send(&blixardv1.CopyFromVMResponse{Data: b}) })
-			return c.CopyFrom(ctx, agent.Copy{Path: req.Path, FollowLink: req.FollowLink}, archive)
+			leftOut, err := c.CopyFrom(ctx, agent.Copy{Path: req.Path, FollowLink: req.FollowLink}, archive)
+			if err != nil || len(leftOut) == 0 {
+				return err
+			}
+			return stream.Send(&blixardv1.CopyFromVMResponse{LeftOut: leftOut})
 		},
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			from, err := host.CopyFromVM(ctx, req)

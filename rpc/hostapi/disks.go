@@ -22,7 +22,7 @@ type Disks interface {
 	// CaptureDisks sends the content that volumes have at one moment. The data is valid only if CaptureDisks returns nil.
 	CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksRequest, send func(*hostv1.CaptureDisksResponse) error) error
 	// WriteVolume atomically fills a newly created volume with the data that next returns.
-	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
+	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) (leftOut []string, _ error)
 	// ListOrphanedDisks returns the disks that no VM uses, including those in the trash.
 	ListOrphanedDisks() ([]*logv1.OrphanedDisk, error)
 	// ReadOrphanedDisk is ReadDisk for one of them. A directory is sent as its archive.
@@ -108,8 +108,8 @@ func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hos
 		}
 		return part.GetData(), err
 	}
-	err = s.host.Disks.WriteVolume(ctx, first.GetVolumeUid(), next)
-	return &hostv1.WriteDiskResponse{}, refusal(err)
+	leftOut, err := s.host.Disks.WriteVolume(ctx, first.GetVolumeUid(), next)
+	return &hostv1.WriteDiskResponse{LeftOut: leftOut}, refusal(err)
 }
 
 // receiveDiskPart returns the next message of WriteDisk. Only a commit ends the data, so the end of the stream is an
@@ -128,26 +128,28 @@ func receiveDiskPart(ctx context.Context, stream *connect.ClientStream[hostv1.Wr
 }
 
 // WriteDisk fills a new volume of a host with the data that next returns before io.EOF.
-// After any other error of next, nothing is written.
-func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, volumeUID string, next func() (*logv1.VolumeData, error)) error {
+// After any other error of next, nothing is written. leftOut is as in the response.
+func (c *Client) WriteDisk(
+	ctx context.Context, host *logv1.Node, volumeUID string, next func() (*logv1.VolumeData, error),
+) (leftOut []string, _ error) {
 	if c.isSelf(host) {
 		return c.local.Disks.WriteVolume(ctx, volumeUID, next)
 	}
 
 	stream, err := c.service(host.Address, volumeUID).WriteDisk(ctx)
 	if err != nil {
-		return callError(host, err)
+		return nil, callError(host, err)
 	}
 
 	readErr := sendDisk(stream.Send, volumeUID, next)
-	_, err = stream.CloseAndReceive()
+	resp, err := stream.CloseAndReceive()
 	switch {
 	case err == nil:
-		return nil
+		return resp.LeftOut, nil
 	case readErr != nil: // the host reports only that the commit is missing
-		return readErr
+		return nil, readErr
 	default:
-		return callError(host, err)
+		return nil, callError(host, err)
 	}
 }
 

@@ -54,16 +54,16 @@ func (d fakeDisks) ReadDisk(_ context.Context, volume string, send func(*logv1.V
 	}
 }
 
-func (d fakeDisks) WriteVolume(_ context.Context, volume string, next func() (*logv1.VolumeData, error)) error {
+func (d fakeDisks) WriteVolume(_ context.Context, volume string, next func() (*logv1.VolumeData, error)) ([]string, error) {
 	err := failBroken(volume)
 	for n := 0; err == nil; n++ {
 		if _, err = next(); err == io.EOF {
 			d.written <- n
-			return nil
+			return nil, nil
 		}
 	}
 	d.written <- -1
-	return err
+	return nil, err
 }
 
 func (fakeDisks) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
@@ -116,7 +116,7 @@ func TestWriteDiskIsAtomic(t *testing.T) {
 		{"1-1", errors.New("the client has left"), -1, "the client has left"},
 		{"broken", io.EOF, -1, "n2: the disk is broken"},
 	} {
-		err := c.WriteDisk(t.Context(), host.State.Node(host.ID), test.uid, disks.parts(test.end))
+		_, err := c.WriteDisk(t.Context(), host.State.Node(host.ID), test.uid, disks.parts(test.end))
 		if written := <-disks.written; fmt.Sprint(err) != test.want || written != test.written {
 			t.Errorf("%+v: %d chunks, %v", test, written, err)
 		}
@@ -161,7 +161,7 @@ func BenchmarkDiskTransfer(b *testing.B) {
 	}
 	run("read", func() error { return c.ReadDisk(b.Context(), n, disk, func(*logv1.VolumeData) error { return nil }) })
 	run("write", func() error {
-		err := c.WriteDisk(b.Context(), n, disk, disks.parts(io.EOF))
+		_, err := c.WriteDisk(b.Context(), n, disk, disks.parts(io.EOF))
 		if err == nil {
 			<-disks.written
 		}

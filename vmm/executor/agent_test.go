@@ -32,7 +32,8 @@ func testAgent(t *testing.T, r rig) {
 		if err := cmp.Or(w.AddFS(fstest.MapFS{"copied": {Data: []byte(content), Mode: 0o644}}), w.Close()); err != nil {
 			return err
 		}
-		return c.CopyTo(t.Context(), agent.Copy{Path: "/tmp"}, &files)
+		_, err := c.CopyTo(t.Context(), agent.Copy{Path: "/tmp"}, &files)
+		return err
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -97,7 +97,8 @@ func (b *bench) restoreVolume(desired *logv1.DesiredVolume, content []byte) {
 
 	desired.Written = true
 	b.reconcileOnly(desired)
-	b.check(b.h.WriteVolume(b.t.Context(), desired.Uid, streamOf(parts)))
+	_, err := b.h.WriteVolume(b.t.Context(), desired.Uid, streamOf(parts))
+	b.check(err)
 }
 
 func (b *bench) hasProxies() bool { return b.h.canMountDisks() && !b.h.volumes.HasReflinks() }

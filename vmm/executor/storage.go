@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/archive"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -41,9 +42,12 @@ func (h *Host) AdoptOrphan(ctx context.Context, id, volume string) error {
 	return h.orphans.Adopt(ctx, id, volume)
 }
 
-// WriteVolume atomically creates a volume from the messages that next returns.
-func (h *Host) WriteVolume(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) error {
-	return h.volumes.Receive(ctx, uid, h.nixUser(), next)
+// WriteVolume atomically creates a volume from the messages that next returns. leftOut describes the devices in
+// the archive of a directory, which are not created.
+func (h *Host) WriteVolume(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) (leftOut []string, _ error) {
+	var omissions archive.Omissions
+	err := h.volumes.Receive(ctx, uid, h.nixUser(), next, &omissions)
+	return omissions.List(), err
 }
 
 // nixUser returns the user of Nix runners, or nil.

@@ -77,7 +77,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 	}
 	refuses := func(what string, list []*logv1.VolumeData) {
 		t.Helper()
-		if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || hostfs.Exists(filepath.Dir(b.h.volumes.DiskPath("1-2"))) {
+		if _, err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || hostfs.Exists(filepath.Dir(b.h.volumes.DiskPath("1-2"))) {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}
@@ -99,7 +99,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 			refuses("a flipped bit", list)
 		}
 	}
-	if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts)); err != nil {
+	if _, err := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts)); err != nil {
 		t.Fatal(err)
 	}
 	was, _ := os.ReadFile(b.h.volumes.DiskPath("1-1"))
@@ -107,7 +107,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 	if err != nil || !bytes.Equal(was, is) {
 		t.Fatal("the copy is another one", err)
 	}
-	refused := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts))
+	_, refused := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts))
 	if !errors.Is(refused, storage.ErrTransfer) {
 		t.Fatal("it is written twice:", refused)
 	}

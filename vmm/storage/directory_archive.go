@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -173,12 +172,12 @@ func encodeHeaderAt(header *tar.Header, offset int64) ([]byte, error) {
 }
 
 // unpackArchive fills an empty directory from the untrusted archive in a file. hypervisor is as in Archiver.
-func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string, hypervisor *shim.User, log *slog.Logger) error {
+func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string, hypervisor *shim.User, leftOut func(what, name string)) error {
 	position := io.NewSectionReader(archive, 0, size) // lets the reader skip the data, which would fill their holes
 	reader := tar.NewReader(position)
 
 	return createEntries(dir, func() (*logv1.VolumeHeader, func(*os.File) error, error) {
-		header, err := nextExceptDevices(reader, log)
+		header, err := nextExceptDevices(reader, leftOut)
 		if err == io.EOF {
 			return nil, nil, nil
 		}
@@ -196,13 +195,13 @@ func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string
 }
 
 // nextExceptDevices skips devices, because they would give a guest access to the host.
-func nextExceptDevices(reader *tar.Reader, log *slog.Logger) (*tar.Header, error) {
+func nextExceptDevices(reader *tar.Reader, leftOut func(what, name string)) (*tar.Header, error) {
 	for {
 		header, err := reader.Next()
 		if err != nil || (header.Typeflag != tar.TypeChar && header.Typeflag != tar.TypeBlock) {
 			return header, err
 		}
-		log.Warn("a device in the backup of a directory is not restored", "name", fmt.Sprintf("%.200s", header.Name))
+		leftOut("the device", header.Name)
 	}
 }
 

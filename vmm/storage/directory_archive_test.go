@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -66,7 +65,7 @@ func finishArchive(t *testing.T, directory *DirectoryCopy) (archive *os.File, co
 
 func unpackDirectory(t *testing.T, archive *os.File, hypervisor *shim.User) (string, error) {
 	dir := t.TempDir()
-	return dir, unpackArchive(t.Context(), archive, fileSize(archive.Name()), dir, hypervisor, slog.Default())
+	return dir, unpackArchive(t.Context(), archive, fileSize(archive.Name()), dir, hypervisor, func(what, name string) { t.Errorf("%s %s was left out", what, name) })
 }
 
 func TestArchiveIsReadByTarAndByTheHost(t *testing.T) {
@@ -160,7 +159,12 @@ func TestDeviceIsArchivedButNotRestored(t *testing.T) {
 	shellIn(t, source, "touch file")
 
 	archive := archiveDirectory(t, Archiver{}, source)
-	restored, err := unpackDirectory(t, archive, nil)
+	restored := t.TempDir()
+	leftOut := ""
+	err := unpackArchive(t.Context(), archive, fileSize(archive.Name()), restored, nil, func(what, name string) { leftOut += what + " " + name })
+	if leftOut != "the device device" {
+		t.Errorf("the restore has reported %q", leftOut)
+	}
 	if got := shellIn(t, restored, "echo $(tar tf "+archive.Name()+"); ls"); err != nil || got != "device file\nfile\n" {
 		t.Errorf("the archive and the restored directory have %q: %v", got, err)
 	}

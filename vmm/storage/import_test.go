@@ -144,7 +144,7 @@ func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
 	desired := desiredVolume("1-1", 8, rawFormat)
 	desired.Written = true
 	volumes.SetDesired(desiredList(desired), 1)
-	mustSucceed(t, volumes.Receive(t.Context(), desired.Uid, nil, partReader(bufio.NewReader(&stream))))
+	mustSucceed(t, volumes.Receive(t.Context(), desired.Uid, nil, partReader(bufio.NewReader(&stream)), nil))
 
 	path := volumes.DiskPath(desired.Uid)
 	content, err := os.ReadFile(path)

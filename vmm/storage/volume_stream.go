@@ -8,6 +8,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/archive"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -68,8 +69,8 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (desired *logv1.Desir
 // for the volume must arrive within desiredStateTimeout.
 //
 // The data may be smaller than the volume. A qcow2 image is converted, and the raw data for a directory are its
-// archive. hypervisor is as in Archiver.
-func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User, next func() (*logv1.VolumeData, error)) error {
+// archive. hypervisor is as in Archiver, and omissions gets the entries of an archive that are not created.
+func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User, next nextFunc, omissions *archive.Omissions) error {
 	desired, unreserve, err := v.reserve(ctx, uid)
 	if err != nil {
 		return err
@@ -88,7 +89,7 @@ func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User
 
 	format := formatOrRaw(header.Format)
 	if format == rawFormat && desired.Format == directoryFormat {
-		return v.install(desired, v.fillFromArchive(ctx, header, hypervisor, next))
+		return v.install(desired, v.fillFromArchive(ctx, header, hypervisor, next, omissions.Add))
 	}
 
 	isDisk := format == rawFormat || format == qcow2Format
@@ -145,7 +146,9 @@ func (v *Volumes) receiveScratch(header *logv1.VolumeHeader, next nextFunc) (*os
 }
 
 // fillFromArchive returns the Fill of a directory whose archive follows a header.
-func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeader, hypervisor *shim.User, next nextFunc) Fill {
+func (v *Volumes) fillFromArchive(
+	ctx context.Context, header *logv1.VolumeHeader, hypervisor *shim.User, next nextFunc, leftOut func(what, name string),
+) Fill {
 	return func(path string) error {
 		archive, err := v.receiveScratch(header, next)
 		if err != nil {
@@ -160,7 +163,7 @@ func (v *Volumes) fillFromArchive(ctx context.Context, header *logv1.VolumeHeade
 		if err := FillDirectory(path); err != nil {
 			return err
 		}
-		return unpackArchive(ctx, archive, int64(header.Bytes), path, hypervisor, v.log)
+		return unpackArchive(ctx, archive, int64(header.Bytes), path, hypervisor, leftOut)
 	}
 }
 

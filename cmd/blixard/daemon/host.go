@@ -189,10 +189,10 @@ func (l localHost) CaptureDisks(ctx context.Context, req *hostv1.CaptureDisksReq
 	return host.CaptureDisks(ctx, req, send)
 }
 
-func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error {
+func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) ([]string, error) {
 	host, err := l.executor()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	return host.WriteVolume(ctx, volume, next)
 }

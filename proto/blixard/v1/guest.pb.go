@@ -978,7 +978,10 @@ func (x *CopyToVMHeader) GetKeepOwners() bool {
 }
 
 type CopyToVMResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What the VM could not store, for people, such as: the attribute "user.note" of "site/index.html".
+	// The last entry of a long list counts the rest. The agent of version 0.1.0 reports nothing.
+	LeftOut       []string `protobuf:"bytes,1,rep,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1011,6 +1014,13 @@ func (x *CopyToVMResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use CopyToVMResponse.ProtoReflect.Descriptor instead.
 func (*CopyToVMResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CopyToVMResponse) GetLeftOut() []string {
+	if x != nil {
+		return x.LeftOut
+	}
+	return nil
 }
 
 type CopyFromVMRequest struct {
@@ -1088,7 +1098,9 @@ func (x *CopyFromVMRequest) GetFollowLink() bool {
 type CopyFromVMResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A piece of the archive.
-	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Data []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	// What the archive lacks, as in CopyToVMResponse. Only a last message without data has this field.
+	LeftOut       []string `protobuf:"bytes,2,rep,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1126,6 +1138,13 @@ func (*CopyFromVMResponse) Descriptor() ([]byte, []int) {
 func (x *CopyFromVMResponse) GetData() []byte {
 	if x != nil {
 		return x.Data
+	}
+	return nil
+}
+
+func (x *CopyFromVMResponse) GetLeftOut() []string {
+	if x != nil {
+		return x.LeftOut
 	}
 	return nil
 }
@@ -1587,16 +1606,18 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x1c\n" +
 	"\tdirectory\x18\x04 \x01(\bR\tdirectory\x12\x1f\n" +
 	"\vkeep_owners\x18\x05 \x01(\bR\n" +
-	"keepOwners\"\x12\n" +
-	"\x10CopyToVMResponse\"n\n" +
+	"keepOwners\"-\n" +
+	"\x10CopyToVMResponse\x12\x19\n" +
+	"\bleft_out\x18\x01 \x03(\tR\aleftOut\"n\n" +
 	"\x11CopyFromVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x1f\n" +
 	"\vfollow_link\x18\x04 \x01(\bR\n" +
-	"followLink\"(\n" +
+	"followLink\"C\n" +
 	"\x12CopyFromVMResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"?\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x19\n" +
+	"\bleft_out\x18\x02 \x03(\tR\aleftOut\"?\n" +
 	"\x15WriteVMConsoleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"\x18\n" +

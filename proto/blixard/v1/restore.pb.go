@@ -380,7 +380,10 @@ type RestorePlan struct {
 	// The networks that are created.
 	Networks []string `protobuf:"bytes,4,rep,name=networks,proto3" json:"networks,omitempty"`
 	// What is not restored as it was, and what the VMs get access to. Each is a sentence, for people.
-	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
+	// The entries of directories that were not restored, for people, such as: the device "dev/null" in the disk directory of web.
+	// A restore that has left something out sends its plan again at the end, with this field.
+	LeftOut       []string `protobuf:"bytes,20,rep,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -446,6 +449,13 @@ func (x *RestorePlan) GetNetworks() []string {
 func (x *RestorePlan) GetNotes() []string {
 	if x != nil {
 		return x.Notes
+	}
+	return nil
+}
+
+func (x *RestorePlan) GetLeftOut() []string {
+	if x != nil {
+		return x.LeftOut
 	}
 	return nil
 }
@@ -894,13 +904,14 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\x15RestoreBackupResponse\x12-\n" +
 	"\x04plan\x18\x01 \x01(\v2\x17.blixard.v1.RestorePlanH\x00R\x04plan\x129\n" +
 	"\bprogress\x18\x02 \x01(\v2\x1b.blixard.v1.RestoreProgressH\x00R\bprogressB\x06\n" +
-	"\x04part\"\xc0\x01\n" +
+	"\x04part\"\xdb\x01\n" +
 	"\vRestorePlan\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12-\n" +
 	"\x05items\x18\x02 \x03(\v2\x17.blixard.v1.RestoreItemR\x05items\x12#\n" +
 	"\rrestarted_vms\x18\x03 \x03(\tR\frestartedVms\x12\x1a\n" +
 	"\bnetworks\x18\x04 \x03(\tR\bnetworks\x12\x14\n" +
-	"\x05notes\x18\x05 \x03(\tR\x05notes\"\x95\x02\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\x12\x19\n" +
+	"\bleft_out\x18\x14 \x03(\tR\aleftOut\"\x95\x02\n" +
 	"\vRestoreItem\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12#\n" +

@@ -31,26 +31,28 @@ type Populator struct {
 
 // Volume populates the volume with a uid, and returns when the state shows its file. The volume must wait for an upload on
 // its host, and must be at least as large as the saved one. progress is called regularly by another goroutine, with bytes of data.
-func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) error {
+// leftOut describes the devices of a directory, which no host creates.
+func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid string, progress func(done, total uint64)) (leftOut []string, _ error) {
 	view, err := f.Store.State(ctx, backend.Linearizable)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	host := view.Node(view.VolumeByUID(uid).GetNodeId())
 	if host == nil {
-		return errors.New("the volume or its host was removed")
+		return nil, errors.New("the volume or its host was removed")
 	}
 
 	reader := f.Repository.OpenVolume(ctx, saved)
 	defer reader.Close()
 	stop := repeat(func() { progress(reader.Progress(), saved.DataBytes) })
 	defer stop()
-	if err := f.Hosts.WriteDisk(ctx, host, uid, reader.Next); err != nil {
-		return err
+	leftOut, err = f.Hosts.WriteDisk(ctx, host, uid, reader.Next)
+	if err != nil {
+		return nil, err
 	}
 
 	_, err = f.Store.AwaitVolume(ctx, uid)
-	return err
+	return leftOut, err
 }
 
 // repeat calls report several times a second. No call is under way when stop returns.

@@ -136,7 +136,7 @@ func (w *Worker) populateVolume(ctx context.Context, view *cluster.State, volume
 	defer cancel()
 	reportedAt := time.Now()
 	populator := populate.Populator{Store: w.Store, Hosts: w.Hosts, Repository: repo}
-	return populator.Volume(ctx, saved[i], volume.Uid, func(done, total uint64) {
+	leftOut, err := populator.Volume(ctx, saved[i], volume.Uid, func(done, total uint64) {
 		if time.Since(reportedAt) < reportInterval {
 			return
 		}
@@ -148,6 +148,10 @@ func (w *Worker) populateVolume(ctx context.Context, view *cluster.State, volume
 		}
 		reportedAt = time.Now()
 	})
+	if len(leftOut) > 0 {
+		w.Log.Warn("a directory was restored without its devices", "volume", volume.Name, "devices", leftOut)
+	}
+	return err
 }
 
 func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume *logv1.ClusterVolume, cause error) {

@@ -166,9 +166,11 @@ func (r *run) copyOrphan(ctx context.Context, orphan *blixardv1.OrphanedDisk, ui
 		r.progress.Store(&blixardv1.RestoreProgress{Step: step, DoneBytes: doneBytes, TotalBytes: max(orphan.UsedBytes, doneBytes)})
 		return part, nil
 	}
-	if err := r.Hosts.WriteDisk(ctx, target, uid, next); err != nil {
+	leftOut, err := r.Hosts.WriteDisk(ctx, target, uid, next)
+	if err != nil {
 		return err
 	}
+	r.leftOut = append(r.leftOut, leftOut...)
 
 	_, err = r.Store.AwaitVolume(ctx, uid)
 	return err

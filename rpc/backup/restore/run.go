@@ -40,6 +40,8 @@ type run struct {
 	stopped []*logv1.VM
 	// gone names the displaced VMs that the restore has deleted.
 	gone []string
+	// leftOut describes the entries of directories that their hosts have not created.
+	leftOut []string
 }
 
 func (r *run) setStep(step string) { r.progress.Store(&blixardv1.RestoreProgress{Step: step}) }
@@ -185,11 +187,15 @@ func (r *run) copyVolume(ctx context.Context, volume *plannedVolume, position st
 		return nil
 	}
 
-	step := "reading the volume " + volume.record.Name
+	subject := "the volume " + volume.record.Name
 	if volume.record.Owner != "" {
-		step = "reading the disk " + volume.record.Disk + " of " + volume.backup.Name
+		subject = "the disk " + volume.record.Disk + " of " + volume.backup.Name
 	}
-	return r.populator.Volume(ctx, volume.saved, volume.op.StagedUid, r.beginStep(step+" ("+position+")"))
+	leftOut, err := r.populator.Volume(ctx, volume.saved, volume.op.StagedUid, r.beginStep("reading "+subject+" ("+position+")"))
+	for _, omission := range leftOut {
+		r.leftOut = append(r.leftOut, omission+" in "+subject)
+	}
+	return err
 }
 
 // copyImage stores an image on this server, and announces it.

@@ -68,13 +68,23 @@ func (s Service) RestoreBackup(ctx context.Context, req *blixardv1.RestoreBackup
 
 // serve sends the plan, and carries it out unless the request only validates it.
 func (r *run) serve(ctx context.Context, stream *responseStream) error {
-	if err := stream.Send(&blixardv1.RestoreBackupResponse{Part: &blixardv1.RestoreBackupResponse_Plan{Plan: r.plan.public()}}); err != nil {
+	plan := r.plan.public()
+	withPlan := &blixardv1.RestoreBackupResponse{Part: &blixardv1.RestoreBackupResponse_Plan{Plan: plan}}
+	if err := stream.Send(withPlan); err != nil {
 		return err
 	}
 	if r.plan.req.ValidateOnly {
 		return nil
 	}
-	return streamProgress(stream, &r.progress, func() error { return r.execute(ctx) })
+
+	if err := streamProgress(stream, &r.progress, func() error { return r.execute(ctx) }); err != nil {
+		return err
+	}
+	if len(r.leftOut) == 0 {
+		return nil
+	}
+	plan.LeftOut = r.leftOut
+	return stream.Send(withPlan)
 }
 
 func validateRequest(req *blixardv1.RestoreBackupRequest) error {

@@ -299,7 +299,9 @@ func TestMainProgramOutlivesItsClient(t *testing.T) {
 func TestCopyReportsErrorsOfTheGuest(t *testing.T) {
 	c := connectTo(t, &Server{})
 	none := Copy{Path: filepath.Join(t.TempDir(), "none")}
-	for _, err := range []error{c.CopyFrom(t.Context(), none, io.Discard), c.CopyTo(t.Context(), none, rand.Reader)} {
+	_, fromErr := c.CopyFrom(t.Context(), none, io.Discard)
+	_, toErr := c.CopyTo(t.Context(), none, rand.Reader)
+	for _, err := range []error{fromErr, toErr} {
 		if !errors.As(err, new(Error)) {
 			t.Error(err)
 		}

@@ -149,6 +149,9 @@ func decodeResult(payload []byte) (result, error) {
 	}
 
 	res.Exit.Message = Printable(res.Exit.Message)
+	for i, omission := range res.LeftOut {
+		res.LeftOut[i] = Printable(omission)
+	}
 	return res, nil
 }
 
@@ -190,35 +193,38 @@ func (c *Client) SetIdentity(ctx context.Context, identity []byte, r Restored) e
 	return err
 }
 
-// CopyFrom writes files of the guest to w, as a tar archive.
-func (c *Client) CopyFrom(ctx context.Context, from Copy, w io.Writer) error {
-	_, err := c.call(ctx, request{Op: opPack, Copy: from}, Output{Stdout: w})
-	return err
+// CopyFrom writes files of the guest to w, as a tar archive. leftOut is the list of an archive.Omissions.
+func (c *Client) CopyFrom(ctx context.Context, from Copy, w io.Writer) (leftOut []string, _ error) {
+	res, err := c.call(ctx, request{Op: opPack, Copy: from}, Output{Stdout: w})
+	return res.LeftOut, err
 }
 
-// CopyTo unpacks a tar archive in the guest, and returns after its last read of r.
-func (c *Client) CopyTo(ctx context.Context, to Copy, r io.Reader) error {
-	return c.upload(ctx, request{Op: opUnpack, Copy: to}, r)
+// CopyTo unpacks a tar archive in the guest, and returns after its last read of r. leftOut is as in CopyFrom.
+func (c *Client) CopyTo(ctx context.Context, to Copy, r io.Reader) (leftOut []string, _ error) {
+	res, err := c.upload(ctx, request{Op: opUnpack, Copy: to}, r)
+	return res.LeftOut, err
 }
 
 // upload sends a request, and content as its data.
-func (c *Client) upload(ctx context.Context, req request, content io.Reader) error {
+func (c *Client) upload(ctx context.Context, req request, content io.Reader) (result, error) {
 	st, err := c.openStream(ctx, req)
 	if err != nil {
-		return err
+		return result{}, err
 	}
 
 	// The agent may report a failure before it has read everything. The stream then ends, and so does the sending.
-	done := make(chan error, 1)
+	var res result
+	done := make(chan struct{})
 	go func() {
-		_, err := awaitResult(st, Output{})
-		done <- err
+		defer close(done)
+		res, err = awaitResult(st, Output{})
 	}()
 
 	if err := sendAll(st, content); err != nil {
 		st.cancel(err) // awaitResult returns this error, unless it already has the agent's result
 	}
-	return <-done
+	<-done
+	return res, err
 }
 
 // sendAll sends content as the data of a stream, followed by kindEOF.

@@ -95,11 +95,12 @@ type request struct {
 }
 
 type result struct {
-	Error   string  `json:"error,omitempty"`
-	Exit    Exit    `json:"exit,omitzero"`
-	StepMS  int64   `json:"step_ms,omitempty"`
-	Sockets Sockets `json:"sockets,omitzero"`
-	Usage   Usage   `json:"usage,omitzero"`
+	Error   string   `json:"error,omitempty"`
+	Exit    Exit     `json:"exit,omitzero"`
+	StepMS  int64    `json:"step_ms,omitempty"`
+	Sockets Sockets  `json:"sockets,omitzero"`
+	Usage   Usage    `json:"usage,omitzero"`
+	LeftOut []string `json:"left_out,omitempty"` // of opPack and opUnpack; an agent of 0.1.0 reports nothing
 }
 
 // control is a signal or a new size of the terminal.

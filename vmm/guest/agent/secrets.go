@@ -26,7 +26,8 @@ type Secret struct {
 
 // SetSecrets passes secrets to the guest. A guest that has its secrets keeps them.
 func (c *Client) SetSecrets(ctx context.Context, list []Secret) error {
-	return c.upload(ctx, request{Op: opSecrets}, bytes.NewReader(encodeJSON(list))) // they may exceed maxRequest
+	_, err := c.upload(ctx, request{Op: opSecrets}, bytes.NewReader(encodeJSON(list))) // they may exceed maxRequest
+	return err
 }
 
 func (s *Server) receiveSecrets(st *stream) error {

@@ -225,10 +225,14 @@ func (s *Server) runInEnvironment(st *stream, req request) (result, error) {
 		return result{Exit: spawnCommand(req.Command, place, func() {})}, nil
 	case opProcesses:
 		return result{}, sendProcesses(st, place)
-	case opPack:
-		return result{}, place.WithFiles(func() error { return sendArchive(st, req.Copy) })
-	case opUnpack:
-		return result{}, place.WithFiles(func() error { return receiveArchive(st, req.Copy) })
+	case opPack, opUnpack:
+		transfer := sendArchive
+		if req.Op == opUnpack {
+			transfer = receiveArchive
+		}
+		var omissions archive.Omissions
+		err := place.WithFiles(func() error { return transfer(st, req.Copy, &omissions) })
+		return result{LeftOut: omissions.List()}, err
 	default: // opSockets
 		dir, err := place.NetDir()
 		if err != nil {
@@ -239,17 +243,17 @@ func (s *Server) runInEnvironment(st *stream, req request) (result, error) {
 }
 
 // sendArchive sends files of the guest as the data of a stream.
-func sendArchive(st *stream, from Copy) error {
+func sendArchive(st *stream, from Copy, omissions *archive.Omissions) error {
 	w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
-	if err := archive.Pack(w, from.Path, from.FollowLink); err != nil {
+	if err := archive.Pack(w, from.Path, from.FollowLink, omissions.Add); err != nil {
 		return err
 	}
 	return w.Flush()
 }
 
 // receiveArchive unpacks the data of a stream in the guest.
-func receiveArchive(st *stream, to Copy) error {
-	options := archive.Options{Directory: to.Directory, KeepOwners: to.KeepOwners, Privileged: true}
+func receiveArchive(st *stream, to Copy, omissions *archive.Omissions) error {
+	options := archive.Options{Directory: to.Directory, KeepOwners: to.KeepOwners, Privileged: true, LeftOut: omissions.Add}
 	return archive.Unpack(&streamReader{stream: st}, to.Path, options)
 }
 

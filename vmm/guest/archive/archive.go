@@ -2,7 +2,7 @@
 //
 // An archive has one top entry with everything else below it. The top entry is named after the
 // copied file or directory, or "." for the content of a directory. Files keep their modes, times, hard links
-// and extended attributes, and blocks of zeros become holes. Sockets are left out.
+// and extended attributes, and blocks of zeros become holes. Sockets are left out, because tar has no type for them.
 package archive
 
 import (
@@ -29,7 +29,8 @@ func TopName(path string) string {
 
 // Pack writes the archive of a path. With followLink, a path that is a symbolic link stands for its
 // target. Links below the path are never followed. The archive of / has /proc, /sys and /dev as empty directories.
-func Pack(w io.Writer, path string, followLink bool) error {
+// leftOut, if set, is called for each socket.
+func Pack(w io.Writer, path string, followLink bool, leftOut func(what, name string)) error {
 	top := TopName(path)
 	if followLink {
 		target, err := filepath.EvalSymlinks(path)
@@ -39,7 +40,7 @@ func Pack(w io.Writer, path string, followLink bool) error {
 		path = target
 	}
 
-	p := packer{Writer: tar.NewWriter(w), linked: map[fileID]string{}}
+	p := packer{Writer: tar.NewWriter(w), linked: map[fileID]string{}, leftOut: leftOut}
 	if err := p.packTree(path, top); err != nil {
 		return err
 	}
@@ -58,7 +59,8 @@ var kernelDirs = []string{"/proc", "/sys", "/dev"}
 
 type packer struct {
 	*tar.Writer
-	linked map[fileID]string // the first name of each file with hard links
+	linked  map[fileID]string // the first name of each file with hard links
+	leftOut func(what, name string)
 }
 
 type fileID struct{ device, inode uint64 }
@@ -75,15 +77,19 @@ func (p packer) packTree(path, top string) error {
 		if file == path && (isSocket || isDevice) {
 			return fmt.Errorf("%s is not a regular file or a directory", path)
 		}
-		if isSocket {
-			return nil
-		}
 
 		below, err := filepath.Rel(path, file)
 		if err != nil {
 			return err
 		}
-		if err := p.packFile(file, filepath.Join(top, below), info); err != nil {
+		name := filepath.Join(top, below)
+		if isSocket {
+			if p.leftOut != nil {
+				p.leftOut("the socket", name)
+			}
+			return nil
+		}
+		if err := p.packFile(file, name, info); err != nil {
 			return err
 		}
 

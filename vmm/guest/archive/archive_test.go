@@ -56,7 +56,7 @@ func TestCopyFollowsTheRulesOfDocker(t *testing.T) {
 	} {
 		for _, top := range []string{"", TopName(c.from)} {
 			var b bytes.Buffer
-			if err := Pack(&b, src+c.from, c.follow); err != nil {
+			if err := Pack(&b, src+c.from, c.follow, nil); err != nil {
 				t.Fatal(err)
 			}
 			dest := t.TempDir()
@@ -163,7 +163,7 @@ func TestOwnersAreCopiedOnlyOnRequest(t *testing.T) {
 		var b bytes.Buffer
 		var st syscall.Stat_t
 		dest := t.TempDir()
-		err := errors.Join(Pack(&b, file, false), Unpack(&b, dest, Options{KeepOwners: owners}), syscall.Stat(dest+"/f", &st))
+		err := errors.Join(Pack(&b, file, false, nil), Unpack(&b, dest, Options{KeepOwners: owners}), syscall.Stat(dest+"/f", &st))
 		if got := [2]int{int(st.Uid), int(st.Gid)}; err != nil || got != want {
 			t.Errorf("with owners %t: got %v (%v), want %v", owners, got, err, want)
 		}

@@ -28,7 +28,7 @@ func TestCopyKeepsLinksAttributesHolesAndTimes(t *testing.T) {
 		unix.UtimesNanoAt(unix.AT_FDCWD, src+name, []unix.Timespec{then, then}, unix.AT_SYMLINK_NOFOLLOW)
 	}
 	var b bytes.Buffer
-	if err := errors.Join(Pack(&b, src+"/.", false), Unpack(&b, dest, Options{})); err != nil {
+	if err := errors.Join(Pack(&b, src+"/.", false, nil), Unpack(&b, dest, Options{})); err != nil {
 		t.Fatal(err)
 	}
 	if listTree(src) != listTree(dest) {

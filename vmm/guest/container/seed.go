@@ -153,7 +153,7 @@ func (s *seed) copyTo(volume string) error {
 				return err
 			}
 			const followLink = false
-			return archive.Pack(w, s.path+"/.", followLink)
+			return archive.Pack(w, s.path+"/.", followLink, nil)
 		})
 	})
 	defer packed.Close()

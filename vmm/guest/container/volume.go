@@ -170,7 +170,7 @@ var exactCopy = archive.Options{KeepOwners: true, Privileged: true, UpdateDirect
 // copyContent copies everything in one directory to another, which also gets its owner, mode and attributes.
 func copyContent(from, to string) error {
 	const followLink = false
-	packed := archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from+"/.", followLink) })
+	packed := archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from+"/.", followLink, nil) })
 	defer packed.Close()
 	return archive.Unpack(packed, to, exactCopy)
 }

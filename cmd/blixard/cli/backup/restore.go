@@ -199,6 +199,9 @@ func followRestore(
 		if received := stream.Msg().GetPlan(); received != nil {
 			plan = received
 			line.Clear()
+			if len(plan.LeftOut) > 0 { // the repeated plan at the end
+				continue
+			}
 			if err := showPlan(cli, plan); err != nil {
 				return plan, err
 			}
@@ -315,6 +318,10 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 		}
 	}
 
+	omissions := cli.NewOmissions()
+	omissions.AddList(plan.GetLeftOut())
+	incomplete := omissions.Err("a restore never creates devices, because they would give a guest access to its host")
+
 	fmt.Fprintln(cli.Err, "Restored.")
 	if hasOrphans {
 		fmt.Fprintln(cli.Err, "The data from before the restore are kept too: 'blixard disk list --orphaned' shows them.")
@@ -327,7 +334,7 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 	}
 
 	if !cli.Flags.Wait {
-		return nil
+		return incomplete
 	}
 	for _, name := range started {
 		vm, err := cli.GetVM(name)
@@ -338,5 +345,5 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 			return err
 		}
 	}
-	return nil
+	return incomplete
 }

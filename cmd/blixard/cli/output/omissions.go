@@ -23,6 +23,19 @@ func (o *Omissions) Add(what, name string) {
 	fmt.Fprintf(o, "Warning: %s %.200q was not copied.\n", what, name)
 }
 
+// AddList reports omissions that another machine or goroutine has described, each as a phrase such as: the socket "run/db".
+func (o *Omissions) AddList(omissions []string) {
+	for _, omission := range omissions {
+		fmt.Fprintf(o, "Warning: %s was not copied.\n", OneLine(omission))
+	}
+}
+
+// SocketAdvice is the advice for a copy that lacks only sockets.
+const SocketAdvice = "no archive can store a socket, and a program creates its sockets when it starts"
+
+// IsEmpty reports whether nothing has been left out so far.
+func (o *Omissions) IsEmpty() bool { return !o.hasAny }
+
 // Write passes on the warnings of another program.
 func (o *Omissions) Write(warnings []byte) (int, error) {
 	o.hasAny = o.hasAny || len(warnings) > 0

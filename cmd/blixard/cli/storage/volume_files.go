@@ -67,7 +67,7 @@ func (c *volumeImportCmd) Run(ctx context.Context, t *output.Terminal, flags *cm
 	if err := cli.Print(volume, volumeTable(nil, volume)); err != nil {
 		return err
 	}
-	return omissions.Err("to keep ACLs, import a directory, or an archive that has extended attributes, with --replace")
+	return omissions.Err("sockets are never copied; to keep ACLs, import a directory, or an archive that has extended attributes, with --replace")
 }
 
 // recordImport stores the time of the import on the volume, except on one that a user has created, which no project may adopt.
@@ -192,14 +192,21 @@ func (c *volumeExportCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
-	if err := transfer.Export(cli, c.Name, to); err != nil {
+	sockets, err := transfer.Export(cli, c.Name, to)
+	if err != nil {
 		return err
 	}
+	advice := "a tar archive, such as " + c.Name + ".tar.zst, keeps all but sockets"
+	if omissions.IsEmpty() {
+		advice = output.SocketAdvice
+	}
+	omissions.AddList(sockets)
+
 	if c.To == "-" {
-		return nil
+		return omissions.Err(advice)
 	}
 	if err := cli.PrintText(volume, c.Name, "Exported the volume "+c.Name+" to "+c.To+"\n"); err != nil {
 		return err
 	}
-	return omissions.Err("to keep all of it, export to a tar archive, such as " + c.Name + ".tar.zst")
+	return omissions.Err(advice)
 }

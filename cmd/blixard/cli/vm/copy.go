@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -106,7 +107,16 @@ func (c *CopyCmd) copyFromVM(ctx context.Context, cli *cmdclient.Client, vm, fro
 		err = archive.Unpack(in, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive, LeftOut: warn})
 	}
 	if err == nil {
-		return omissions.Err("to keep all of it, write a tar archive: use - as the destination")
+		_, err = io.Copy(io.Discard, in) // the guest reports its omissions after the end of the archive
+	}
+	if err == nil {
+		advice := "a tar archive keeps all but sockets: use - as the destination"
+		if omissions.IsEmpty() {
+			advice = output.SocketAdvice
+		}
+		in.progress.Clear()
+		omissions.AddList(in.leftOut)
+		return omissions.Err(advice)
 	}
 
 	if streamErr := stream.Err(); streamErr != nil {
@@ -122,6 +132,7 @@ type guestArchive struct {
 	progress *output.Progress
 	rest     []byte
 	total    uint64
+	leftOut  []string
 }
 
 func (a *guestArchive) Read(b []byte) (int, error) {
@@ -133,6 +144,7 @@ func (a *guestArchive) Read(b []byte) (int, error) {
 			return 0, io.EOF
 		}
 		a.rest = a.stream.Msg().GetData()
+		a.leftOut = append(a.leftOut, a.stream.Msg().GetLeftOut()...)
 		a.total += uint64(len(a.rest))
 		a.progress.Set("copied %s", output.Bytes(a.total))
 	}
@@ -142,19 +154,20 @@ func (a *guestArchive) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// openSource returns the archive of a local path, or the one on standard input.
-func (c *CopyCmd) openSource(cli *cmdclient.Client, from string) (io.ReadCloser, error) {
+// openSource returns the archive of a local path, or the one on standard input. sockets is complete at the archive's end.
+func (c *CopyCmd) openSource(cli *cmdclient.Client, from string, sockets *archive.Omissions) (io.ReadCloser, error) {
 	if from == "-" {
 		return oci.Decompress(cli.In)
 	}
 	if _, err := os.Lstat(from); err != nil {
 		return nil, errors.Unwrap(err) // without the path
 	}
-	return archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from, c.FollowLink) }), nil
+	return archive.Pipe(func(w io.Writer) error { return archive.Pack(w, from, c.FollowLink, sockets.Add) }), nil
 }
 
 func (c *CopyCmd) copyToVM(ctx context.Context, cli *cmdclient.Client, from, vm, to string) error {
-	in, err := c.openSource(cli, from)
+	var sockets archive.Omissions
+	in, err := c.openSource(cli, from, &sockets)
 	if err != nil {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read " + from, Why: err.Error()}
 	}
@@ -172,12 +185,16 @@ func (c *CopyCmd) copyToVM(ctx context.Context, cli *cmdclient.Client, from, vm,
 	next := &blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{Header: header}}
 	buf := make([]byte, 256<<10)
 	var total uint64
+	var leftOutHere []string
 	for {
 		if err := stream.Send(next); err != nil {
 			break // CloseAndReceive returns the cause
 		}
 
 		n, err := archive.FillBuffer(in, buf)
+		if err == io.EOF {
+			leftOutHere = sockets.List()
+		}
 		if n == 0 && err == io.EOF {
 			break
 		}
@@ -190,6 +207,16 @@ func (c *CopyCmd) copyToVM(ctx context.Context, cli *cmdclient.Client, from, vm,
 		progress.Set("copied %s", output.Bytes(total))
 	}
 
-	_, err = stream.CloseAndReceive()
-	return err
+	resp, err := stream.CloseAndReceive()
+	if err != nil {
+		return err
+	}
+
+	progress.Clear()
+	omissions := cli.NewOmissions()
+	omissions.AddList(slices.Concat(leftOutHere, resp.LeftOut))
+	if len(resp.LeftOut) == 0 {
+		return omissions.Err(output.SocketAdvice)
+	}
+	return omissions.Err("a volume of the VM can store attributes; ACLs need a directory as the source, or an archive from 'tar --xattrs'")
 }

@@ -923,7 +923,9 @@ func (*WriteDiskRequest_Data) isWriteDiskRequest_Part() {}
 func (*WriteDiskRequest_Commit) isWriteDiskRequest_Part() {}
 
 type WriteDiskResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The entries in the archive of a directory that the host has not created, for people.
+	LeftOut       []string `protobuf:"bytes,1,rep,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -956,6 +958,13 @@ func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use WriteDiskResponse.ProtoReflect.Descriptor instead.
 func (*WriteDiskResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *WriteDiskResponse) GetLeftOut() []string {
+	if x != nil {
+		return x.LeftOut
+	}
+	return nil
 }
 
 type MeasureFilesRequest struct {
@@ -2786,8 +2795,9 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"volume_uid\x18\x01 \x01(\tH\x00R\tvolumeUid\x120\n" +
 	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04data\x12\x18\n" +
 	"\x06commit\x18\x03 \x01(\bH\x00R\x06commitB\x06\n" +
-	"\x04part\"\x13\n" +
-	"\x11WriteDiskResponse\"\x15\n" +
+	"\x04part\".\n" +
+	"\x11WriteDiskResponse\x12\x19\n" +
+	"\bleft_out\x18\x01 \x03(\tR\aleftOut\"\x15\n" +
 	"\x13MeasureFilesRequest\"\xa3\x01\n" +
 	"\x14MeasureFilesResponse\x12\x1d\n" +
 	"\n" +

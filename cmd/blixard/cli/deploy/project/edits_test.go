@@ -113,7 +113,7 @@ func TestLargeDirectoryIsComparedByItsParts(t *testing.T) {
 	}
 
 	var inGuest bytes.Buffer
-	if err := archive.Pack(&inGuest, root+"/data", false); err != nil {
+	if err := archive.Pack(&inGuest, root+"/data", false, nil); err != nil {
 		t.Fatal(err)
 	}
 	for version, want := range map[*copiedDirectory]bool{first: false, d: true} {
@@ -163,7 +163,7 @@ func TestLateByteAndExecutableBitAreEdits(t *testing.T) {
 
 		for _, edit := range c.want {
 			var inGuest bytes.Buffer
-			if err := archive.Pack(&inGuest, filepath.Join(root, edit), false); err != nil {
+			if err := archive.Pack(&inGuest, filepath.Join(root, edit), false, nil); err != nil {
 				t.Fatal(err)
 			}
 			for version, want := range map[*copiedDirectory]bool{first: false, d: true} {

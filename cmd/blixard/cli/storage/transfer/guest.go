@@ -62,19 +62,26 @@ func Import(cli *cmdclient.Client, volume string, from *Source, replace bool, om
 		if len(sourceErr) > 0 {
 			return explain("cannot read "+from.name, <-sourceErr)
 		}
-		return guestErr
+		if guestErr != nil {
+			return guestErr
+		}
+
+		meter.clear()
+		omissions.AddList(from.sockets.List())
+		return nil
 	})
 }
 
-// Export copies the files of a volume to a target, and does not change the volume.
-func Export(cli *cmdclient.Client, volume string, to Target) error {
-	return withAgent(cli, volume, abi.HoldVolume, func(ctx context.Context, a *agent) error {
+// Export copies the files of a volume to a target, and does not change the volume. sockets describes those that it has left out.
+func Export(cli *cmdclient.Client, volume string, to Target) (sockets []string, err error) {
+	err = withAgent(cli, volume, abi.HoldVolume, func(ctx context.Context, a *agent) error {
 		stream, err := cli.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: a.vm.Name, Uid: a.vm.Uid, Path: abi.VolumeDir + "/."})
 		if err != nil {
 			return err
 		}
 		files := chunk.NewReader(func() ([]byte, error) {
 			message, err := chunk.Receive(stream)
+			sockets = append(sockets, message.GetLeftOut()...)
 			return message.GetData(), err
 		})
 
@@ -82,6 +89,10 @@ func Export(cli *cmdclient.Client, volume string, to Target) error {
 		defer meter.clear()
 		return explain("cannot export the volume "+volume, to(ctx, io.TeeReader(files, meter)))
 	})
+	if err != nil {
+		return nil, err
+	}
+	return sockets, nil
 }
 
 // explain returns nil for nil, and otherwise a failure. The text of err may have names that a guest has chosen.

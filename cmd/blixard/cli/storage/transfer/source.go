@@ -30,6 +30,8 @@ type Source struct {
 	// isStream means that write works only once.
 	isStream bool
 	writers  sync.WaitGroup
+	// sockets is complete when write has returned.
+	sockets archive.Omissions
 }
 
 // OpenSource returns the source for an argument: a directory, a tar archive, docker:VOLUME, or - for standard input.
@@ -81,8 +83,12 @@ func decompress(w io.Writer, r io.Reader) error {
 
 func directorySource(dir string) *Source {
 	const followLink = true
-	write := func(_ context.Context, w io.Writer) error { return archive.Pack(w, dir+"/.", followLink) }
-	return &Source{name: dir, write: write, dir: dir}
+	source := &Source{name: dir, dir: dir}
+	source.write = func(_ context.Context, w io.Writer) error {
+		source.sockets = archive.Omissions{} // an import may be repeated
+		return archive.Pack(w, dir+"/.", followLink, source.sockets.Add)
+	}
+	return source
 }
 
 func dockerSource(ctx context.Context, t *output.Terminal, volume engine.Volume) (*Source, error) {

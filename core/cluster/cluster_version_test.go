@@ -83,6 +83,7 @@ func TestClusterVersionRisesOnRequestOnceNoMemberIsOlder(t *testing.T) {
 			s.accept(raiseOp())
 			s.wantEvent("ClusterVersionRaised", "", "", text.ClusterVersionRaised.With(nextVersion))
 			wantEqual(t, s.Settings().ClusterVersion, nextVersion)
+			wantEqual(t, s.tableSince(s.index-1).GetConfig().GetPublicSources(), true) // the hosts get a new table
 		})
 	}
 }

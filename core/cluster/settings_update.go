@@ -32,7 +32,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	}
 
 	tx.meta.Settings = next
-	if next.GetBlockLan() != old.GetBlockLan() {
+	if next.GetBlockLan() != old.GetBlockLan() || next.ClusterVersion != old.ClusterVersion { // both are in the hosts' table
 		tx.meta.NetworkRevision = tx.index
 	}
 	tx.applyOvercommitChange(old, next)

@@ -12,6 +12,9 @@ import (
 // PageRows is the usual limit of a page: about 150 kB, which delays no lease.
 const PageRows = 1000
 
+// PublicSourcesClusterVersion is the cluster version from which all hosts accept the sources of public clients: see netplan.Peer.PublicSource.
+const PublicSourcesClusterVersion = 2
+
 // TableSource is the part of the state that has the table.
 type TableSource struct {
 	Meta           *logv1.Meta
@@ -36,6 +39,8 @@ func (s TableSource) Page(from *logv1.NetworkCursor, maxRows int) *logv1.Network
 			Cidr:     s.DefaultNetwork.GetCidr(),
 			Cidr6:    Prefix6(record.OriginID(s.Meta)).String(),
 			BlockLan: s.Meta.Settings.GetBlockLan(),
+
+			PublicSources: s.Meta.Settings.GetClusterVersion() >= PublicSourcesClusterVersion,
 		},
 	}
 

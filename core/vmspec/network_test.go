@@ -15,6 +15,7 @@ func TestNetworkNeedsUsableRange(t *testing.T) {
 	cidr.wantValid("", "10.0.0.0/8", "10.1.0.4/30")
 	cidr.wantInvalid(text.RangeInvalid, "10.1.0.0", "fd00::/16", "10.01.0.0/24", "10.0.0.0/08", "10.0.0.0/+8")
 	cidr.wantInvalid(text.RangeReserved, "127.0.0.0/24", "224.0.0.0/24", "0.0.0.0/24", "169.254.0.0/24", "169.0.0.0/8", "0.1.0.0/24", "240.0.0.0/24")
+	cidr.wantInvalid(text.RangeReserved, "247.0.0.0/8", "247.210.0.0/16") // the sources of public clients
 	cidr.wantError("10.0.0.0/7", text.PrefixOutOfRange, 7)
 	cidr.wantError("10.0.0.0/31", text.PrefixOutOfRange, 31)
 	cidr.wantError("10.1.0.5/24", text.RangeStart, "10.1.0.5", "10.1.0.0/24")

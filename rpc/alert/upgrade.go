@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -15,6 +16,7 @@ var waitingRepairs = []struct {
 	what    string
 }{
 	{vmspec.OneOffClusterVersion, "a command of 'run' or 'compose run' is still repeated after a reboot or a failover"},
+	{network.PublicSourcesClusterVersion, "a client from the internet still gets a private address when one host passes it on to another"},
 }
 
 // ofUpgrade returns an alert if all members support a higher cluster version, for which repairs wait.

@@ -297,6 +297,7 @@ func (e entries) add(parts ...any) { e[fmt.Sprintf("%v", parts)] = true }
 func expectedPlan(state *cluster.State, self uint64) entries {
 	lines := entries{}
 	lines.add("setting block_lan", state.Settings().GetBlockLan())
+	lines.add("public sources", state.Settings().GetClusterVersion() >= 2)
 	lines.add("claimed address", countsClaimedAddress(state) || claimsAddress(state.Node(self)))
 	for network := range state.Networks {
 		spec := network.Spec
@@ -332,6 +333,7 @@ func describePlan(plan *netplan.Plan) entries {
 	// any order, in all loops: they fill sets
 	lines := entries{}
 	lines.add("setting block_lan", plan.BlockLAN)
+	lines.add("public sources", plan.PeersAcceptPublicSources)
 	lines.add("claimed address", plan.Nodes.Has(claimedAddress))
 	for network := range plan.Networks.All() {
 		lines.add("network", network.Name, network.Prefix, network.Prefix6, network.Internal, network.NamesHaveIPv6)
@@ -344,8 +346,9 @@ func describePlan(plan *netplan.Plan) entries {
 	tunnelAddresses := map[netip.Addr]bool{}
 	for peer := range plan.Peers.All() {
 		lines.add("peer", peer.Node, peer.Key, peer.Address)
-		tunnelAddresses[peer.Address] = true
-		tunnelAddresses[peer.Address6] = true
+		for _, source := range peer.Sources() {
+			tunnelAddresses[source] = true
+		}
 	}
 	for route := range plan.Routes.All() {
 		if !tunnelAddresses[route.Address] {

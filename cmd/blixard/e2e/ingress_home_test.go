@@ -106,6 +106,9 @@ func (s *sites) checkProxies() {
 	}
 
 	s.t.Log(s.Fails(failure.ExitUsage, []string{"forge"}, "ingress", "enable", "--yes", "--trusted-proxy", "0.0.0.0/0"))
+	for _, ofPublicClients := range []string{"247.210.255.254", "240.0.0.0/4", "2001:2::/48"} {
+		s.Fails(failure.ExitUsage, []string{"forge"}, "ingress", "enable", "--yes", "--trusted-proxy", ofPublicClients)
+	}
 	s.Fails(failure.ExitUsage, []string{"neither"}, "ingress", "enable", "--yes", "--trusted-proxy", "1.1.1.1\nadmin :2019")
 	ofTunnel := regexp.MustCompile(`"cidr":\s*"(.*?)"`).FindStringSubmatch(s.Must("network", "get", "blixard-ingress", "-o", "json"))[1]
 	s.Must("ingress", "enable", "--yes", "--trusted-proxy", proxy, "--trusted-proxy", ofTunnel)

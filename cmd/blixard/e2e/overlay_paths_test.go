@@ -161,10 +161,17 @@ func TestOverlayProgramWithoutIPv6(t *testing.T) {
 				t.Errorf("the name has an address at which the program does not listen: %s", addresses)
 			}
 
+			isPrivate := func(address string) bool { return net.ParseIP(address).IsPrivate() }
 			for i, n := range o.nodes {
 				for _, network := range []string{"tcp", "udp"} {
-					o.seenAs(o.client, network, netnstest.Address6(i+1), "8080")
-					o.seenAs(o.machines[n], network, "::1", "8080")
+					for _, address := range []string{netnstest.Address(i + 1), netnstest.Address6(i + 1)} {
+						if seen := o.seenAs(o.client, network, address, "8080"); isPrivate(seen) {
+							t.Errorf("by %s to %s, the program sees a public client as %s", network, address, seen)
+						}
+					}
+					if seen := o.seenAs(o.machines[n], network, "::1", "8080"); !isPrivate(seen) {
+						t.Errorf("by %s, the program sees %s itself as %s", network, n.Name, seen)
+					}
 				}
 			}
 

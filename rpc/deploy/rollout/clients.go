@@ -59,7 +59,7 @@ func (p *Plan) noteIPv6Clients(ports []*blixardv1.PortForward) {
 		if port.HostMode {
 			addOnce(&p.Notes, "In host mode, a program that listens only at 0.0.0.0 refuses IPv6 clients.")
 		} else if hasRoot {
-			addOnce(&p.Notes, "A program without IPv6 sees IPv6 clients with a private address. If it trusts such addresses, begin its port with '0.0.0.0:'.")
+			addOnce(&p.Notes, "A program without IPv6 sees IPv6 clients with a substitute address. If it needs the real ones, make it listen at '::'.")
 		}
 	}
 }
@@ -93,12 +93,12 @@ func (p *Plan) describeClients(name string, spec *blixardv1.VMSpec, ports []*bli
 	note := name + " sees the addresses of the clients that connect to a host where it runs; "
 	isPassedOn := slices.ContainsFunc(ports, func(port *blixardv1.PortForward) bool { return !port.HostMode })
 	if isPassedOn {
-		note += "other hosts replace them with a private address."
+		note += "other hosts replace them with a substitute address."
 	} else {
 		note += "other hosts refuse them."
 	}
 	if withoutRoot > 0 {
-		note += " Hosts without root pass all clients on with a private address."
+		note += " Hosts without root pass all clients on with a substitute address."
 	}
 	// The visitors of a domain come through the ingress, so the address should continue to follow that.
 	if spec.GetService() != "" && len(spec.GetDomains()) == 0 {

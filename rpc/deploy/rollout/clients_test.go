@@ -23,9 +23,9 @@ func TestPlanSaysWhatServiceSeesOfItsClients(t *testing.T) {
 	}{
 		{name: "one host", hosts: 1, mode: root, address: "0.0.0.0"},
 		{name: "loopback", hosts: 2, mode: root, address: "127.0.0.1"},
-		{name: "IPv6", hosts: 1, mode: root, want: "sees IPv6 clients with a private address"},
+		{name: "IPv6", hosts: 1, mode: root, want: "sees IPv6 clients with a substitute address"},
 		{name: "no root", hosts: 1, mode: rootless, want: "web can't see the IP addresses"},
-		{name: "two hosts", hosts: 2, mode: root, want: "private address. If it needs the real ones, 'blixard address update 192.0.2.50 --service shop/web'"},
+		{name: "two hosts", hosts: 2, mode: root, want: "substitute address. If it needs the real ones, 'blixard address update 192.0.2.50 --service shop/web'"},
 		{name: "host mode", hosts: 2, mode: root, hostMode: true, want: "other hosts refuse them"},
 		{name: "followed", hosts: 2, mode: root, followed: "shop/web", want: "192.0.2.50 follows it"},
 	} {

@@ -2,12 +2,14 @@ package gateway
 
 import (
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/insomniacslk/dhcp/dhcpv4"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 const dhcpv4ServerPort = dhcpv4.ServerPort
@@ -90,5 +92,20 @@ func (g Guest) dhcpv4Settings() []dhcpv4.Modifier {
 	if g.Default {
 		settings = append(settings, dhcpv4.WithRouter(gateway))
 	}
+	if g.routesPublicSources() {
+		settings = append(settings, dhcpv4.WithOption(g.staticRoutes()))
+	}
 	return settings
+}
+
+// staticRoutes returns the route to the public sources. A guest that gets this option ignores that for the router (RFC 3442).
+func (g Guest) staticRoutes() dhcpv4.Option {
+	routeTo := func(p netip.Prefix) *dhcpv4.Route {
+		return &dhcpv4.Route{Dest: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), 32)}, Router: g.Gateway.AsSlice()}
+	}
+	routes := []*dhcpv4.Route{routeTo(netplan.PublicSources)}
+	if g.Default {
+		routes = append(routes, routeTo(netip.PrefixFrom(netip.IPv4Unspecified(), 0)))
+	}
+	return dhcpv4.OptClasslessStaticRoute(routes...)
 }

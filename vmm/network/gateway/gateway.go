@@ -58,6 +58,11 @@ func GuestOf(g netplan.Guest, n netplan.Network) Guest {
 	}
 }
 
+// routesPublicSources reports whether the interface gets a route to the public sources of hosts. A guest may have a
+// default route of its own, such as into QEMU's user-mode network. Its replies to public clients must still take the
+// same way as those to the tunnel addresses.
+func (g Guest) routesPublicSources() bool { return g.Network == netplan.DefaultNetwork }
+
 // Answer returns the Ethernet frames that answer a frame of the guest. The result is empty for a frame
 // that is not a question to the gateway, is malformed, or has another source than the guest's MAC.
 func (g Guest) Answer(frame []byte) [][]byte {

@@ -93,6 +93,31 @@ func TestOnlyOneInterfaceHasDefaultRoutes(t *testing.T) {
 	}
 }
 
+func TestDefaultNetworkRoutesRepliesToPublicClients(t *testing.T) {
+	for _, c := range []struct {
+		network   string
+		isDefault bool
+		want      string
+	}{
+		{"default", true, "route to 247.0.0.0/8 via 10.211.0.1; route to 0.0.0.0/0 via 10.211.0.1"},
+		{"default", false, "route to 247.0.0.0/8 via 10.211.0.1"},
+		{"shop", true, ""},
+	} {
+		guest := db
+		guest.Network = c.network
+		guest.Default = c.isDefault
+		offer := askDHCPv4(t, guest, dhcpv4Frame(t, dhcpv4.MessageTypeDiscover))
+		if got := dhcpv4.Routes(offer.ClasslessStaticRoute()).String(); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+
+		route6 := append([]byte{optionRoute, 3, 64, 0, 0, 0, 0xff, 0xff}, net.ParseIP("2001:2:0:247::")...)
+		if hasRoute := bytes.Contains(guest.routerAdvertisement(), route6); hasRoute != (c.want != "") {
+			t.Errorf("%+v: the router advertisement is %x", c, guest.routerAdvertisement())
+		}
+	}
+}
+
 func TestLastInterfaceGetsTheSearchDomainsOfTheHost(t *testing.T) {
 	original := hostSearchDomains
 	defer func() { hostSearchDomains = original }()

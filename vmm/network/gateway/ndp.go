@@ -10,6 +10,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // The options of neighbour discovery: RFC 4861, section 4.6, and RFC 4191, section 2.3.
@@ -58,19 +59,25 @@ func (g Guest) routerAdvertisement() []byte {
 		lifetime = math.MaxUint16
 	}
 
-	const noFlags = 0
 	const hopLimitUnspecified = 0
 	body := binary.BigEndian.AppendUint16([]byte{hopLimitUnspecified, managed}, lifetime)
 	body = append(body, make([]byte, 8)...) // the guest chooses its timers
 
 	mtu := binary.BigEndian.AppendUint32([]byte{0, 0}, boot.RoutedMTU) // after two reserved bytes
-	route := []byte{byte(g.IPv6.Bits()), noFlags}
-	route = binary.BigEndian.AppendUint32(route, math.MaxUint16) // the lifetime
-	route = append(route, g.IPv6.Masked().Addr().AsSlice()...)
-	body = slices.Concat(body, ndpOption(optionSourceMAC, MAC), ndpOption(optionMTU, mtu), ndpOption(optionRoute, route))
+	body = slices.Concat(body, ndpOption(optionSourceMAC, MAC), ndpOption(optionMTU, mtu), routeOption(g.IPv6.Masked()))
+	if g.routesPublicSources() {
+		body = append(body, routeOption(netplan.PublicSources6)...)
+	}
 
 	packet := ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6RouterAdvert, body)
 	return ethernetFrame(allNodesMAC, header.IPv6ProtocolNumber, packet)
+}
+
+func routeOption(to netip.Prefix) []byte {
+	const noFlags = 0
+	route := []byte{byte(to.Bits()), noFlags}
+	route = binary.BigEndian.AppendUint32(route, math.MaxUint16) // the lifetime
+	return ndpOption(optionRoute, append(route, to.Addr().AsSlice()...))
 }
 
 // ndpOption returns an option. The size, including two bytes before value, must be a multiple of 8.

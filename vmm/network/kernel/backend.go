@@ -424,6 +424,8 @@ func (b *Backend) policy(t *netplan.Table) policy {
 		guard6:         b.forwarding.IPv6,
 		choiceCounts:   b.choiceCounts,
 		handovers:      t.Handovers(),
+
+		peersAcceptPublicSources: t.Plan.PeersAcceptPublicSources,
 	}
 
 	hasGuest := map[string]bool{} // by network
@@ -469,10 +471,10 @@ func lanRanges(plan *netplan.Plan) []netip.Prefix {
 	return slices.Concat(private, public)
 }
 
-// wantedRoutes leads each network into the tunnel, and each guest of this host to its tap.
+// wantedRoutes leads each network and the public sources into the tunnel, and each guest of this host to its tap.
 func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
-	wanted := routes{}
 	intoTunnel := nextHop{link: b.tunnelIndex, mtu: b.pathMTU}
+	wanted := routes{netplan.PublicSources: intoTunnel, netplan.PublicSources6: intoTunnel}
 	for n := range plan.Networks.All() {
 		wanted[n.Prefix] = intoTunnel
 		wanted[n.Prefix6] = intoTunnel

@@ -359,8 +359,8 @@ func TestPublishedPorts(t *testing.T) {
 	client6 := netnstest.Address6(outsideNumber)
 	w.reaches(w.outside, at(h1.address(), 80), "web "+client)
 	w.reaches(w.outside, at(h1.address6(), 80), "web "+client6)
-	w.reaches(w.outside, at(h2.address(), 80), "web "+h2.tunnelAddress())
-	w.reaches(w.outside, at(h2.address6(), 80), "web "+h2.tunnelAddress6())
+	w.reaches(w.outside, at(h2.address(), 80), "web "+h2.publicSource())
+	w.reaches(w.outside, at(h2.address6(), 80), "web "+h2.publicSource6())
 	w.reaches(w.outside, at(h2.address(), 82), "web")
 	w.reaches(w.outside, at(h2.address(), 9002), "web")
 	for _, h := range w.hosts {
@@ -461,7 +461,7 @@ func TestUDPClientFollowsPublishedPort(t *testing.T) {
 	first.Ports = nil
 	answers("second")
 	second.moveTo(h2)
-	answers("second " + h1.tunnelAddress())
+	answers("second " + h1.publicSource())
 }
 
 func (h *host) reports(what string, matches func(*logv1.HostNetwork) bool) {

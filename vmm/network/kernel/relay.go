@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
+	"syscall"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -26,6 +28,8 @@ import (
 const (
 	relayName = links.Prefix + "-relay"
 	relayMark = routeTable
+	// publicClientMark is on the relay's packets to a guest if their client is public. snatChains then replaces their source.
+	publicClientMark = relayMark + 1
 )
 
 // relayRule comes before the rule for all other packets of guests.
@@ -34,6 +38,8 @@ var relayRule = routingRule{table: routeTable + 1, lead: 1, mark: relayMark}
 var (
 	relayed   = newSet(set{name: "relayed6", family: ip6, key: byAddressAndPort(ip6)})
 	fromRelay = iifname.is(nameBytes(relayName)...)
+
+	relaysPublicClient = meta(nftables.TypeMark, expr.MetaKeyMARK).is(native(publicClientMark)...)
 )
 
 func setPacketMark(mark uint32) term {
@@ -127,7 +133,7 @@ func openRelay(ctx context.Context) (*relayLink, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { _ = device.Close() })
 	send := func(packet []byte) { _, _ = device.Write(packet) } // a packet may be lost
-	relay, err := userspace.NewIPv4Relay(ctx, userspace.DialSocket, send)
+	relay, err := userspace.NewIPv4Relay(ctx, dialGuest, send)
 	if err != nil {
 		cancel()
 		return nil, err
@@ -138,6 +144,23 @@ func openRelay(ctx context.Context) (*relayLink, error) {
 		readPackets(device, relay.Inject)
 	}()
 	return &relayLink{IPv4Relay: relay, ctx: ctx, cancel: cancel}, nil
+}
+
+// dialGuest is the userspace.GuestDialer of the relay. The route to a guest has the tunnel address as its source.
+func dialGuest(ctx context.Context, protocol netplan.Protocol, client netip.Addr, to netip.AddrPort) (net.Conn, error) {
+	var dialer net.Dialer
+	if netplan.IsPublicClient(client) {
+		dialer.Control = markPublicClient
+	}
+	return dialer.DialContext(ctx, protocol.Network(), to.String())
+}
+
+func markPublicClient(_, _ string, socket syscall.RawConn) error {
+	var setErr error
+	err := socket.Control(func(fd uintptr) {
+		setErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, publicClientMark)
+	})
+	return errors.Join(err, setErr)
 }
 
 // readPackets returns when the device is closed or deleted.

@@ -33,7 +33,7 @@ func TestIPv6ClientsReachProgramWithOnlyIPv4(t *testing.T) {
 
 	var open []net.Conn
 	for _, h := range w.hosts {
-		w.reaches(w.outside, at(h.address6(), 80), "web "+h1.tunnelAddress())
+		w.reaches(w.outside, at(h.address6(), 80), "web "+h1.publicSource())
 		w.reaches(h.Namespace, "[::1]:80", "web")
 		open = append(open, w.connect(w.outside, at(h.address6(), 80)))
 	}

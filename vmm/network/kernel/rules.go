@@ -20,6 +20,8 @@ type policy struct {
 	hostPorts []netplan.HostPorts
 	// lan are the ranges that the setting block_lan closes.
 	lan []netip.Prefix
+	// peersAcceptPublicSources is that of the plan.
+	peersAcceptPublicSources bool
 	// maxConnections limits those of one VM.
 	maxConnections uint32
 	// guard6 is set if the host forwards IPv6 only because of Blixard.
@@ -266,6 +268,9 @@ func (p policy) forwardOutChain() *chain {
 		}
 	}
 
+	c.add(to(netplan.PublicSources), drop)
+	c.add(to(netplan.PublicSources6), drop)
+
 	for _, closed := range netplan.ClosedRanges() {
 		c.add(to(closed), deny)
 	}
@@ -406,18 +411,33 @@ func stoppedChains() []*chain {
 }
 
 // snatChains give guests the host's address for the way out. A guest of this host sees the address of an outside client.
-// All other clients of a published port get the tunnel address, so that the replies return through this host.
+// All other clients of a published port get a source of this host, so that the replies return through it: see netplan.Table.SourceFor.
 func (p policy) snatChains() []*chain {
+	asPrivate := regularChain("snat_private_client")
+	asPrivate.add(ip.term, snat(p.self.Address))
+	asPrivate.add(ip6.term, snat(p.self.Address6))
+
+	asPublic := regularChain("snat_public_client")
+	asPublic.add(ip.term, snat(p.self.PublicSource()))
+	asPublic.add(ip6.term, snat(p.self.PublicSource6()))
+
 	asHost := regularChain("snat_to_host")
-	asHost.add(ip.term, snat(p.self.Address))
-	asHost.add(ip6.term, snat(p.self.Address6))
+	asHost.add(fromInside, goTo(asPrivate.Name))
+	for _, private := range netplan.PrivateClientRanges() {
+		asHost.add(from(private), goTo(asPrivate.Name))
+	}
+	if !p.peersAcceptPublicSources {
+		asHost.add(toTunnel, goTo(asPrivate.Name))
+	}
+	asHost.add(goTo(asPublic.Name))
 
 	c := baseChain("snat_leaving", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, prioritySNAT-late)
 	c.add(fromInside, toOutside, masquerade)
 	c.add(toOutside, accept)
+	c.add(relaysPublicClient, goTo(asPublic.Name))
 	p.addServiceSources(c)
 	for _, client := range []term{toTunnel, fromInside, fromThisHost} {
 		c.add(isTranslated, client, goTo(asHost.Name))
 	}
-	return []*chain{asHost, c}
+	return []*chain{asPrivate, asPublic, asHost, c}
 }

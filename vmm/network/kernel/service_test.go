@@ -137,7 +137,7 @@ func TestReplicaSeesClientsOfItsOwnHost(t *testing.T) {
 		w.reaches(w.outside, at(b.host.address6(), port), "b "+netnstest.Address6(outsideNumber))
 	}
 	w.leadsTo(w.outside, at(empty.address(), 80), "a", "b")
-	w.reaches(w.outside, at(empty.address(), 80), "a "+empty.tunnelAddress())
+	w.reaches(w.outside, at(empty.address(), 80), "a "+empty.publicSource())
 
 	// In host mode, a host without a replica passes on only its own programs and guests.
 	w.reachesNone(w.outside, "", at(empty.address(), 81), at(empty.address6(), 81))

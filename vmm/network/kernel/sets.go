@@ -46,7 +46,7 @@ func byAddressAndPort(f *family) []field { return []field{f.daddr, l4proto, dpor
 var (
 	// sources are the addresses that the guest at each tap may use.
 	sources = newSetPair("sources", func(f *family) []field { return []field{iifname, etherSaddr, f.saddr} })
-	// nodes is Plan.Nodes, and hosts has the tunnel addresses of all hosts.
+	// nodes is Plan.Nodes, and hosts has the Peer.Sources of all hosts.
 	nodes = newSetPair("nodes", byAddress)
 	hosts = newSetPair("hosts", byAddress)
 	// floating is Plan.Floating.
@@ -135,8 +135,9 @@ func nodeContents(t *netplan.Table) contents {
 
 	for _, peers := range []*netplan.Set[netplan.Peer]{&plan.Self, &plan.Peers} {
 		for p := range peers.All() {
-			c[hosts[ip]][element(p.Address.AsSlice())] = ""
-			c[hosts[ip6]][element(p.Address6.AsSlice())] = ""
+			for _, source := range p.Sources() {
+				c.addAddress(hosts, source)
+			}
 		}
 	}
 	return c

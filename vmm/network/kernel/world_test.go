@@ -90,7 +90,7 @@ func newWorld(t testing.TB, hosts int) *world {
 	if testing.Short() {
 		t.Skip("starts routers")
 	}
-	w := &world{t: t, lan: netnstest.NewLAN(t), table: &logv1.NetworkTable{Full: true, Config: &logv1.NetworkConfig{}}}
+	w := &world{t: t, lan: netnstest.NewLAN(t), table: &logv1.NetworkTable{Full: true, Config: &logv1.NetworkConfig{PublicSources: true}}}
 	w.outside = w.lan.Add(outsideNumber)
 	w.outside.Run("for a in %s %s; do ip addr add $a dev lo; done; for a in %s %s; do ip addr add $a dev lo nodad; done",
 		internet, metadata, internet6, metadata6)

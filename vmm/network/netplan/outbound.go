@@ -59,8 +59,11 @@ func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) b
 	return !inLAN
 }
 
-// IsRouted reports whether an address is in the range of a routed network.
+// IsRouted reports whether an address is in the range of a routed network, or in that of the public sources.
 func (t *Table) IsRouted(address netip.Addr) bool {
+	if PublicSources.Contains(address) || PublicSources6.Contains(address) {
+		return true
+	}
 	return containsFunc(&t.Plan.Networks, func(n Network) bool { return n.Prefix.Contains(address) || n.Prefix6.Contains(address) })
 }
 

@@ -22,7 +22,7 @@ type Plan struct {
 	Self Set[Peer]
 	// Peers are the other hosts that have a tunnel.
 	Peers Set[Peer]
-	// Routes lead to the VMs and the tunnel addresses of other hosts.
+	// Routes lead to the VMs and the Peer.Sources of other hosts.
 	Routes Set[Route]
 	// Guests are the interfaces that may send on this host.
 	Guests Set[Guest]
@@ -49,6 +49,9 @@ type Plan struct {
 	Subnets Set[netip.Prefix]
 	// BlockLAN closes Subnets and PrivateRanges to guests.
 	BlockLAN bool
+	// PeersAcceptPublicSources is set once no host can have release 0.1.0, whose tunnel drops the packets of a
+	// Peer.PublicSource. Until then, a host uses that source only for its own guests.
+	PeersAcceptPublicSources bool
 }
 
 // Settle forgets the changes of all sets, after the caller has carried them out.
@@ -118,6 +121,14 @@ const (
 	UDP Protocol = 17
 )
 
+// Network returns the name of the protocol in package net.
+func (p Protocol) Network() string {
+	if p == UDP {
+		return "udp"
+	}
+	return "tcp"
+}
+
 // HostPorts are ports of the nodes that the guests of a network may connect to.
 type HostPorts struct {
 	Network string
@@ -132,7 +143,7 @@ type Peer struct {
 	// Endpoint is where the host receives WireGuard's packets. The value is not valid if the node has no
 	// port, or until its name is resolved.
 	Endpoint netip.AddrPort
-	// Address and Address6 are the sources of the packets that the host itself sends to VMs.
+	// Address and Address6 are the sources of the packets that the host itself sends to VMs, except for public clients.
 	Address, Address6 netip.Addr
 	// Root is set if the host's mode is ROOT.
 	Root bool
@@ -223,8 +234,9 @@ func (t *Table) planPeer(row *logv1.Peer, d direction) {
 		t.Plan.Self.count(peer, d)
 	} else if hasKey {
 		t.Plan.Peers.count(peer, d)
-		t.Plan.Routes.count(Route{Address: peer.Address, Node: peer.Node}, d)
-		t.Plan.Routes.count(Route{Address: peer.Address6, Node: peer.Node}, d)
+		for _, source := range peer.Sources() {
+			t.Plan.Routes.count(Route{Address: source, Node: peer.Node}, d)
+		}
 	}
 }
 

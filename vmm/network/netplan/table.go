@@ -57,6 +57,7 @@ func (t *Table) Apply(change *logv1.NetworkTable) {
 	t.revision = change.Revision
 	t.config = change.Config
 	t.Plan.BlockLAN = change.Config.GetBlockLan()
+	t.Plan.PeersAcceptPublicSources = change.Config.GetPublicSources()
 
 	t.networks.apply(change.Full, change.RemovedNetworks, change.Networks)
 	t.peers.apply(change.Full, change.RemovedPeers, change.Peers)

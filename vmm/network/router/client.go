@@ -411,6 +411,8 @@ func (c *Client) connect() (*process, error) {
 			endErr = running.leave(c.ctx)
 		case isRoot && running.status.Program != program(): // connections live in the kernel, and survive the upgrade
 			endErr = running.kill(c.ctx)
+		case !running.status.HasPublicSources: // would give private addresses to public clients, and drop those of other hosts
+			endErr = running.kill(c.ctx)
 		default:
 			return running, nil
 		}
@@ -445,7 +447,7 @@ func (c *Client) allHostsRoute() bool {
 			return true
 		}
 	}
-	othersHaveVMs := plan.Routes.Len() > 2*plan.Peers.Len() // each peer has two tunnel addresses
+	othersHaveVMs := plan.Routes.Len() > len(netplan.Peer{}.Sources())*plan.Peers.Len()
 	return othersHaveVMs || plan.Guests.Len() > 0
 }
 

@@ -62,6 +62,8 @@ type Status struct {
 	Identity Identity // without the key
 	// Program identifies the router's executable.
 	Program string
+	// HasPublicSources is false only for a router of release 0.1.0: see netplan.Peer.PublicSource.
+	HasPublicSources bool
 	// Daemons is the number of connections, in the answer to the call Status.
 	Daemons int
 	// HasTable is false until the router has received a change.
@@ -113,7 +115,7 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 	hypervisors := make(broker)
 	s.env.DialHypervisor = hypervisors.dial
 	withoutKey := Identity{Node: s.env.Node, Mode: s.env.Mode}
-	s.status.Store(&Status{Identity: withoutKey, Program: program()})
+	s.status.Store(&Status{Identity: withoutKey, Program: program(), HasPublicSources: true})
 	s.backend, err = open(s.env)
 	if err != nil {
 		return err
@@ -291,7 +293,7 @@ func (s *server) check() (hasWork bool) {
 // publish replaces the status that the daemon's calls return. problem may be nil.
 func (s *server) publish(problem error, report []byte) {
 	old := s.status.Load()
-	status := Status{Identity: old.Identity, Program: old.Program, HasTable: true, Report: report}
+	status := Status{Identity: old.Identity, Program: old.Program, HasPublicSources: true, HasTable: true, Report: report}
 	if p, ok := s.backend.(Prober); ok {
 		status.Reached = p.Reached()
 	}

@@ -53,7 +53,7 @@ var _ router.Backend = (*Backend)(nil)
 // localView is what the path of a packet needs besides the table. Each update replaces it.
 type localView struct {
 	self   netplan.Peer
-	peers  map[netip.Addr]bool // the tunnel addresses of other hosts
+	peers  map[netip.Addr]bool // the sources of other hosts
 	guests map[netip.Addr]*attachedGuest
 	byLink map[*link]*attachedGuest
 }
@@ -134,8 +134,9 @@ func (b *Backend) newLocalView(s router.State) *localView {
 	}
 	view.self, _ = s.Table.Self()
 	for peer := range s.Table.Plan.Peers.All() {
-		view.peers[peer.Address] = true
-		view.peers[peer.Address6] = true
+		for _, source := range peer.Sources() {
+			view.peers[source] = true
+		}
 	}
 
 	for guest := range s.Table.Plan.Guests.All() {

@@ -285,14 +285,14 @@ func TestOtherHostsReachOnlyPublishedPorts(t *testing.T) {
 	closed := r.addGuest("closed", "vault", 1)
 	open := r.addGuest("open", "shop", 1, &blixardv1.PortForward{HostPort: freePort(t), GuestPort: 7})
 	for _, g := range []*guest{closed, open} {
-		c, err := r.hosts[2].dialGuest(t.Context(), netplan.UDP, netip.AddrPortFrom(g.address, 9))
+		c, err := r.hosts[2].dialGuest(t.Context(), netplan.UDP, ownClient, netip.AddrPortFrom(g.address, 9))
 		r.must(err)
 		defer c.Close()
 		_, _ = io.WriteString(c, "from another host")
 	}
-	r.must(echo(r.hosts[2].dialGuest(t.Context(), netplan.TCP, netip.AddrPortFrom(open.address, 7)))) // the tunnel keeps the order
+	r.must(echo(r.hosts[2].dialGuest(t.Context(), netplan.TCP, ownClient, netip.AddrPortFrom(open.address, 7)))) // the tunnel keeps the order
 	for _, g := range []*guest{closed, open} {
-		c, err := r.hosts[1].dialGuest(t.Context(), netplan.UDP, netip.AddrPortFrom(g.address, 9))
+		c, err := r.hosts[1].dialGuest(t.Context(), netplan.UDP, ownClient, netip.AddrPortFrom(g.address, 9))
 		r.must(err)
 		defer c.Close()
 		if _, _ = io.WriteString(c, "from its own host"); <-g.received != "from its own host" {

@@ -36,7 +36,7 @@ func (c *claim) take(t *netplan.Table) bool {
 		return false
 	}
 
-	network, _ := t.Network("default") // its IPv6 range is random, and identifies the cluster
+	network, _ := t.Network(netplan.DefaultNetwork) // its IPv6 range is random, and identifies the cluster
 	name := fmt.Sprintf("@blixard-ports-%d-%s", os.Getuid(), network.Prefix6)
 	address := &net.UnixAddr{Net: "unixgram", Name: name}
 	socket, err := net.ListenUnixgram(address.Net, address)

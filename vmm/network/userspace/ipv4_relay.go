@@ -37,8 +37,8 @@ func limitEachProtocol(flows int) map[netplan.Protocol]limit {
 	return map[netplan.Protocol]limit{netplan.TCP: make(limit, flows), netplan.UDP: make(limit, flows)}
 }
 
-// GuestDialer connects to a guest from the host's tunnel address.
-type GuestDialer func(ctx context.Context, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error)
+// GuestDialer connects to a guest from the source that the host has for a client: see netplan.Table.SourceFor.
+type GuestDialer func(ctx context.Context, protocol netplan.Protocol, client netip.Addr, to netip.AddrPort) (net.Conn, error)
 
 type relayView struct {
 	ports  map[router.Target]bool
@@ -135,7 +135,7 @@ func (r *IPv4Relay) take(p packet) bool {
 	return isRelayed
 }
 
-func (r *IPv4Relay) flowToGuest(protocol netplan.Protocol, _ netip.Addr, to netip.AddrPort) (continuation, bool) {
+func (r *IPv4Relay) flowToGuest(protocol netplan.Protocol, client netip.Addr, to netip.AddrPort) (continuation, bool) {
 	view := r.view.Load()
 	if !view.ports[router.Target{Protocol: protocol, At: to}] {
 		return continuation{}, false
@@ -150,12 +150,7 @@ func (r *IPv4Relay) flowToGuest(protocol netplan.Protocol, _ netip.Addr, to neti
 
 		ctx, cancel := context.WithTimeout(lifetime, dialTimeout)
 		defer cancel()
-		return r.dial(ctx, protocol, netip.AddrPortFrom(guest.ipv4, to.Port()))
+		return r.dial(ctx, protocol, client, netip.AddrPortFrom(guest.ipv4, to.Port()))
 	}
 	return continuation{ctx: guest.ctx, flows: guest.flows[protocol], mayBeForged: true, dial: dial}, true
-}
-
-// DialSocket is the GuestDialer of a host whose kernel has routes to the guests.
-func DialSocket(ctx context.Context, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, protocolName(protocol), to.String())
 }

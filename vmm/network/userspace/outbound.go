@@ -55,7 +55,7 @@ func (b *Backend) dialFor(lifetime context.Context, flow *outboundFlow) (net.Con
 		}
 	})
 	if published.at.IsValid() {
-		return b.dialPublished(ctx, published)
+		return b.dialPublished(ctx, ownClient, published)
 	}
 
 	// The flow is listed before the check, so that it misses no change of the rules.
@@ -64,7 +64,7 @@ func (b *Backend) dialFor(lifetime context.Context, flow *outboundFlow) (net.Con
 	if !b.mayLeave(flow.guest.Network, flow.protocol, flow.to) {
 		return nil, errClosed
 	}
-	return DialSocket(ctx, flow.protocol, flow.to)
+	return new(net.Dialer).DialContext(ctx, flow.protocol.Network(), flow.to.String())
 }
 
 // endForbiddenFlows ends the connections to the outside that a change of the plan no longer allows.
@@ -118,28 +118,22 @@ func (b *Backend) mayLeave(network string, protocol netplan.Protocol, to netip.A
 	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_UNICAST
 }
 
-// dialGuest connects to a VM on any host, from this host's tunnel address. Such a connection survives a live move.
-func (b *Backend) dialGuest(ctx context.Context, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
-	self := b.local.Load().self
-	from := self.Address6
-	if to.Addr().Is4() {
-		from = self.Address
-	}
+// ownClient stands for the daemon or a guest as the client of a connection. Both are private, whatever their addresses are.
+var ownClient netip.Addr
+
+// dialGuest is the GuestDialer for a VM on any host. Such a connection survives a live move.
+func (b *Backend) dialGuest(ctx context.Context, protocol netplan.Protocol, client netip.Addr, to netip.AddrPort) (net.Conn, error) {
+	var from netip.Addr
+	var nic netplan.NIC
+	b.env.View(func(t *netplan.Table) {
+		from = t.SourceFor(client, to.Addr())
+		nic, _ = t.NICAt(to.Addr())
+	})
 	if !from.IsValid() {
 		return nil, errors.New("this host has no address in the default network")
 	}
-
-	var nic netplan.NIC
-	b.env.View(func(t *netplan.Table) { nic, _ = t.NICAt(to.Addr()) })
 	if nic.VM.GetNodeId() == 0 || nic.VM.Stopped {
 		return nil, fmt.Errorf("no running VM has the address %s", to.Addr())
 	}
 	return b.stack.dial(ctx, protocol, from, to)
-}
-
-func protocolName(p netplan.Protocol) string {
-	if p == netplan.UDP {
-		return "udp"
-	}
-	return "tcp"
 }

@@ -71,7 +71,7 @@ func (b *Backend) relayProbe(daemon net.Conn) {
 
 	ctx, cancel := context.WithTimeout(b.ctx, time.Minute) // the longest timeout of a probe
 	defer cancel()
-	guest, err := b.dialGuest(ctx, netplan.TCP, to)
+	guest, err := b.dialGuest(ctx, netplan.TCP, ownClient, to)
 	if err != nil {
 		fmt.Fprintln(daemon, err)
 		return

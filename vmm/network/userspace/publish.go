@@ -22,7 +22,7 @@ import (
 // maxConflicts is the limit of HostNetwork.port_conflicts.
 const maxConflicts = 64
 
-// Each client of a published port uses one of the 49,000 ports of the host's tunnel address. The limits count for each
+// Each client of a published port uses one of the 49,000 ports of one of the host's sources. The limits count for each
 // protocol, and leave ports for other VMs and for health probes.
 const (
 	maxClients      = 32768
@@ -37,11 +37,11 @@ type publisher struct {
 	total map[netplan.Protocol]limit
 }
 
-// dialFunc connects to a VM.
-type dialFunc func(context.Context, publishedPort) (net.Conn, error)
+// dialFunc connects a client to a VM.
+type dialFunc func(ctx context.Context, client netip.Addr, port publishedPort) (net.Conn, error)
 
 // connectFunc calls serve with a new connection to the VM of a port, unless that fails or the port has too many clients.
-type connectFunc func(serve func(guest net.Conn))
+type connectFunc func(client netip.Addr, serve func(guest net.Conn))
 
 // publishedPort is one port in one address family. The port of a service has that in place of a uid, and no target.
 type publishedPort struct {
@@ -212,12 +212,12 @@ func (p *publisher) closeExcept(wanted map[publishedPort]bool) {
 
 // open tries to listen on a port. total limits the clients of all VMs.
 func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, total limit) {
-	network := protocolName(port.protocol) + "6"
+	network := port.protocol.Network() + "6"
 	if port.at.Addr().Is4() {
-		network = protocolName(port.protocol) + "4"
+		network = port.protocol.Network() + "4"
 	}
 
-	connect := func(serve func(guest net.Conn)) {
+	connect := func(client netip.Addr, serve func(guest net.Conn)) {
 		if !l.clients.acquire() {
 			return
 		}
@@ -229,7 +229,7 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, 
 
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
-		if guest, err := dial(ctx, port); err == nil {
+		if guest, err := dial(ctx, client, port); err == nil {
 			serve(guest)
 		}
 	}
@@ -274,7 +274,8 @@ func listenTCP(ctx context.Context, network string, at netip.AddrPort, connect c
 		return nil, err
 	}
 	go acceptAll(l, func(client net.Conn) {
-		connect(func(guest net.Conn) { relay(ctx, client, guest) })
+		from := client.RemoteAddr().(*net.TCPAddr).AddrPort()
+		connect(from.Addr(), func(guest net.Conn) { relay(ctx, client, guest) })
 		reset(client) // no effect after a relay
 	})
 	return l, nil

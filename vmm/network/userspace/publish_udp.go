@@ -117,7 +117,7 @@ func (p *udpPort) clientAt(ctx context.Context, address netip.AddrPort, control 
 
 // serve relays the datagrams of a client, and forgets the client when its flow ends.
 func (p *udpPort) serve(ctx context.Context, client *udpClient) {
-	p.connect(func(guest net.Conn) { relayDatagrams(ctx, client, guest) })
+	p.connect(client.address.Addr(), func(guest net.Conn) { relayDatagrams(ctx, client, guest) })
 
 	p.mu.Lock()
 	defer p.mu.Unlock()

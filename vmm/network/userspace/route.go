@@ -235,4 +235,4 @@ func (b *Backend) networkOf(address netip.Addr) (network string) {
 	return network
 }
 
-func (v *localView) isSelf(a netip.Addr) bool { return a == v.self.Address || a == v.self.Address6 }
+func (v *localView) isSelf(a netip.Addr) bool { return slices.Contains(v.self.Sources(), a) }

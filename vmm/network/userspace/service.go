@@ -53,13 +53,13 @@ const replicaTimeout = 3 * time.Second
 const replicaPause = 100 * time.Millisecond
 
 // dialPublished connects to the VM of a published port, or to a replica of its service.
-func (b *Backend) dialPublished(ctx context.Context, port publishedPort) (net.Conn, error) {
+func (b *Backend) dialPublished(ctx context.Context, client netip.Addr, port publishedPort) (net.Conn, error) {
 	if port.target.IsValid() {
-		return b.dialGuest(ctx, port.protocol, port.target)
+		return b.dialGuest(ctx, port.protocol, client, port.target)
 	}
 
 	for ctx.Err() == nil {
-		conn, tryAgain, err := b.dialReplica(ctx, port)
+		conn, tryAgain, err := b.dialReplica(ctx, client, port)
 		if !tryAgain {
 			return conn, err
 		}
@@ -69,7 +69,7 @@ func (b *Backend) dialPublished(ctx context.Context, port publishedPort) (net.Co
 }
 
 // dialReplica makes one attempt to connect to a random replica behind a published port.
-func (b *Backend) dialReplica(ctx context.Context, port publishedPort) (conn net.Conn, tryAgain bool, err error) {
+func (b *Backend) dialReplica(ctx context.Context, client netip.Addr, port publishedPort) (conn net.Conn, tryAgain bool, err error) {
 	replicas, waits := b.destinationsOf(port)
 	if len(replicas) == 0 {
 		return nil, false, errors.New("the port is no longer published")
@@ -85,7 +85,7 @@ func (b *Backend) dialReplica(ctx context.Context, port publishedPort) (conn net
 	}
 
 	attempt, cancel := context.WithTimeout(ctx, replicaTimeout)
-	conn, err = b.dialGuest(attempt, port.protocol, replica)
+	conn, err = b.dialGuest(attempt, port.protocol, client, replica)
 	timedOut := attempt.Err() != nil
 	cancel()
 	if err != nil {

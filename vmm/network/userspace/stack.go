@@ -74,7 +74,7 @@ func (s *netStack) configure() tcpip.Error {
 	if err := s.SetTransportProtocolOption(tcp.ProtocolNumber, &sack); err != nil {
 		return err
 	}
-	// All published connections have one source address, whose ports must become free soon.
+	// Published connections share few source addresses, whose ports must become free soon.
 	timeWait := tcpip.TCPTimeWaitTimeoutOption(5 * time.Second)
 	return s.SetTransportProtocolOption(tcp.ProtocolNumber, &timeWait)
 }

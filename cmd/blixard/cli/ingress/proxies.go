@@ -3,12 +3,14 @@ package ingress
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/network/caddy"
+	"github.com/blixard/blixard/vmm/network/netplan"
 )
 
 // parseProxies reads the values of --trusted-proxy.
@@ -36,16 +38,19 @@ func checkProxies(cli *cmdclient.Client, proxies []netip.Prefix) error {
 		return err
 	}
 
+	ofHosts := []netip.Prefix{netplan.PublicSources, netplan.PublicSources6}
 	for _, text := range []string{network.GetSpec().GetCidr(), network.GetStatus().GetCidr6()} {
-		ofHosts, _ := netip.ParsePrefix(text) // an absent range overlaps nothing
-		for _, proxy := range proxies {
-			if proxy.Overlaps(ofHosts) {
-				return &failure.Failure{
-					Code: failure.ExitUsage,
-					What: fmt.Sprintf("--trusted-proxy %s would let any visitor forge an address", proxy),
-					Why:  fmt.Sprintf("all visitors that a host passes on to the ingress have an address in %s, the network %s", ofHosts, network.Name),
-					Next: "name only the proxy's own address; if the proxy runs on the cluster, add it to the network " + caddy.Network + ", and name that range",
-				}
+		prefix, _ := netip.ParsePrefix(text) // an absent range overlaps nothing
+		ofHosts = append(ofHosts, prefix)
+	}
+
+	for _, proxy := range proxies {
+		if i := slices.IndexFunc(ofHosts, proxy.Overlaps); i >= 0 {
+			return &failure.Failure{
+				Code: failure.ExitUsage,
+				What: fmt.Sprintf("--trusted-proxy %s would let any visitor forge an address", proxy),
+				Why:  fmt.Sprintf("the visitors that a host passes on to the ingress get an address in %s", ofHosts[i]),
+				Next: "name only the proxy's own address; if the proxy runs on the cluster, add it to the network " + caddy.Network + ", and name that range",
 			}
 		}
 	}

@@ -22,6 +22,8 @@ type Evaluator struct {
 	// Consent returns an error unless the user lets Nix copy the private sources of a flake, each described by a phrase.
 	// It may be called several times, and with the same sources. Nil accepts all, for a Nix that is confined.
 	Consent func(flake string, sources []string) error
+	// RefuseFile gets each path of a local source before Nix copies it, and returns an error for a secret. It may be nil.
+	RefuseFile func(path string) error
 	// Progress gets a line about the present work, never from two goroutines at once. It may be nil.
 	Progress func(string)
 }
@@ -128,7 +130,7 @@ func (f *Flake) locate(ref nixflake.LocalRef) error {
 
 // readOwnFiles fetches the flake without its inputs, and checks those.
 func (f *Flake) readOwnFiles(ctx context.Context) (flakeFiles, error) {
-	source, err := f.nix.prefetch(ctx, "reading the flake", f.url)
+	source, err := f.fetch(ctx, "reading the flake", f.url)
 	if err != nil {
 		return flakeFiles{}, err
 	}

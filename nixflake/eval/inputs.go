@@ -91,6 +91,9 @@ func (f *Flake) checkInputs(ctx context.Context, ref string, source tree) (files
 	if err := f.askConsent(files.Lock.privateInputs(f.tokenScopes)...); err != nil {
 		return files, err
 	}
+	if err := f.refuseSecretsOfInputs(ctx, files.Lock); err != nil {
+		return files, err
+	}
 
 	// checkLock also evaluates the outputs, and so may download an input that an override replaces.
 	if !slices.ContainsFunc(files.Entries, func(state entryState) bool { return state != entrySame }) {

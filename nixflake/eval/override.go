@@ -40,7 +40,7 @@ func (f *Flake) fetchOverrides(ctx context.Context, lock lockFile) error {
 			return err
 		}
 
-		source, err := f.nix.prefetch(ctx, what, url)
+		source, err := f.fetch(ctx, what, url)
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ func testBackups(m machine) {
 	m.ensurePackage()
 	m.deleteNode() // a VM gets its proxies at its start
 	defer m.deleteNode()
-	m.run(apt + "install restic >/tmp/apt.log; rm -rf /var/backups/blixard recovery-sheet.txt")
+	m.run(apt + "install restic >/tmp/apt.log; rm -rf /var/backups/blixard ~/.config/blixard/recovery-sheet*.txt")
 	m.ensureImage()
 	m.run("blixard backup enable /var/backups/blixard")
 

@@ -15,6 +15,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -123,6 +124,23 @@ func needsQuotes(text string) bool {
 func Is(head []byte) bool {
 	head = bytes.TrimLeft(head, byteOrderMark+" \t\r\n")
 	return bytes.HasPrefix(head, []byte(title)) || bytes.HasPrefix(head, []byte("cluster:"))
+}
+
+// The lines by which IsIn recognises a sheet, also in the JSON or YAML of 'backup sheet - -o FORMAT'.
+var (
+	titleLine    = regexp.MustCompile(`(?m)^\W*` + title)
+	clusterLine  = regexp.MustCompile(`(?m)^\W*cluster(_id|Id)?"?:\W*[0-9a-f]{32}\b`)
+	targetLine   = regexp.MustCompile(`(?m)^\W*target"?:`)
+	passwordLine = regexp.MustCompile(`(?m)^\W*password"?:`)
+)
+
+// IsIn reports whether a text contains a sheet with its password, even one that a user has edited or pasted into notes.
+// Unlike Is, it is meant for any file, so the lines cluster and password of some other YAML don't suffice.
+func IsIn(text []byte) bool {
+	if !bytes.Contains(text, []byte("password")) || !passwordLine.Match(text) {
+		return false
+	}
+	return titleLine.Match(text) || (clusterLine.Match(text) && targetLine.Match(text))
 }
 
 // byteOrderMark is what some editors add to a file.

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -54,6 +55,30 @@ func TestErrorsDoNotShowThePassword(t *testing.T) {
 	} {
 		if _, err := Parse([]byte(head + rest)); err == nil || err.Error() != want {
 			t.Errorf("%q: got the error %v, want %q", rest, err, want)
+		}
+	}
+}
+
+func TestSheetIsRecognisedAmongOtherFiles(t *testing.T) {
+	const id = "8b9191a5cfca00abc034a4bdfb39f9ad"
+	content := &blixardv1.RecoverySheet{ClusterId: id, Target: "/backups", Credentials: &blixardv1.BackupCredentials{Password: "p"}}
+	written := string(Format(content))
+
+	for _, c := range []struct {
+		name, text string
+		want       bool
+	}{
+		{"as written", written, true},
+		{"saved on Windows", byteOrderMark + strings.ReplaceAll(written, "\n", "\r\n"), true},
+		{"pasted into notes", "My notes\n\n" + written + "more notes", true},
+		{"typed from paper", "cluster: " + id + "\ntarget: /backups\npassword: p\n", true},
+		{"as JSON", protojson.Format(content), true},
+		{"as YAML", "cluster_id: " + id + "\ntarget: /backups\ncredentials:\n  password: p\n", true},
+		{"another program's configuration", "cluster: production\ntarget: db\npassword: p\n", false},
+		{"a text about sheets", title + "\n\nIt has the password.\n", false},
+	} {
+		if got := IsIn([]byte(c.text)); got != c.want {
+			t.Errorf("%s: got %t", c.name, got)
 		}
 	}
 }

@@ -21,7 +21,7 @@ type enableCmd struct {
 	KeepDaily   *uint32 `placeholder:"N" help:"Keep the last backup of N days (default 7)."`
 	KeepWeekly  *uint32 `placeholder:"N" help:"Keep the last backup of N weeks (default 4)."`
 	KeepMonthly *uint32 `placeholder:"N" help:"Keep the last backup of N months (default 6)."`
-	Sheet       string  `placeholder:"FILE" default:"recovery-sheet.txt" help:"File for the recovery sheet (default recovery-sheet.txt)."`
+	Sheet       string  `placeholder:"FILE" help:"File for the recovery sheet, or - for standard output (default ~/.config/blixard/recovery-sheet.txt)."`
 
 	CredentialFlags
 }

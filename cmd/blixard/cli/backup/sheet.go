@@ -8,15 +8,18 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/sheet"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 const standardOutput = "-"
 
 type sheetCmd struct {
-	File string `arg:"" optional:"" default:"recovery-sheet.txt" help:"File to write, or - for standard output (default recovery-sheet.txt)."`
+	File string `arg:"" optional:"" help:"File to write, or - for standard output (default ~/.config/blixard/recovery-sheet.txt)."`
 }
 
 func (c *sheetCmd) Run(cli *cmdclient.Client) error { return writeSheet(cli, c.File) }
@@ -26,11 +29,36 @@ func checkSheetPath(path string) error {
 	if path == standardOutput {
 		return nil
 	}
+	path, err := orDefaultPath(path)
+	if err != nil {
+		return err
+	}
 	file, err := backupfile.Create(path)
 	if err != nil {
 		return err
 	}
 	return file.Close()
+}
+
+// orDefaultPath returns a path that the user has named. For "", it returns the default one, and creates its directory.
+func orDefaultPath(named string) (string, error) {
+	if named != "" {
+		return named, nil
+	}
+	path, err := sheetfile.DefaultPath()
+	if err != nil {
+		return "", err
+	}
+
+	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return "", &failure.Failure{
+			Code: failure.ExitError,
+			What: "cannot write " + path,
+			Why:  err.Error(),
+			Next: "name another file for the sheet, or - for standard output",
+		}
+	}
+	return path, nil
 }
 
 func writeSheet(cli *cmdclient.Client, path string) error {
@@ -42,6 +70,10 @@ func writeSheet(cli *cmdclient.Client, path string) error {
 		return cli.PrintText(content, "", string(sheet.Format(content)))
 	}
 
+	path, err = orDefaultPath(path)
+	if err != nil {
+		return err
+	}
 	path = choosePath(path, content)
 	file, err := backupfile.Create(path)
 	if err != nil {

@@ -305,6 +305,9 @@ func (c *Cmd) addFlakeVM(cli *cmdclient.Client, src *source, flake *draft.Flake,
 		return nil
 	}
 
+	if err := draft.CheckShares(cli, vm.Name, vm.Spec, existing); err != nil {
+		return err
+	}
 	flake.WarnAboutVM(cli, vm, existing, c.TakeOver != "")
 	src.setFlakeOf(vm.Name, flake)
 	src.project.Services = append(src.project.Services, &rollout.Service{

@@ -30,6 +30,9 @@ func Prepare(cli *cmdclient.Client, d *VM) error {
 	if err := EvaluateFlakes(cli, d); err != nil {
 		return err
 	}
+	if err := CheckShares(cli, d.Name, d.Spec, d.Existing); err != nil {
+		return err
+	}
 	if d.Flake == nil || d.DryRun {
 		return nil
 	}

@@ -2,14 +2,18 @@ package draft
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
+	"github.com/blixard/blixard/rpc/backup/sheet"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/oci/erofs"
@@ -32,6 +36,9 @@ func (p *filePacker) packPath(path string) (*erofs.Inode, error) {
 		return nil, err
 	}
 	content, err := p.pack(unix.AT_FDCWD, path, path)
+	if slices.Contains(p.sheets, path) {
+		return nil, sheetfile.Refusal(path, "the upload")
+	}
 	if err == nil && content == nil {
 		return nil, fmt.Errorf("%s is not a regular file or a directory", path)
 	}
@@ -39,6 +46,9 @@ func (p *filePacker) packPath(path string) (*erofs.Inode, error) {
 }
 
 func (p *filePacker) packMemory(file *specfile.File) (*erofs.Inode, error) {
+	if len(file.Content) <= sheet.MaxBytes && sheet.IsIn(file.Content) {
+		return nil, errors.New("the file is a recovery sheet, which opens all backups")
+	}
 	data, err := p.w.Write(bytes.NewReader(file.Content))
 	return &erofs.Inode{Mode: unix.S_IFREG | file.Mode, UID: file.UID, GID: file.GID, Data: data}, err
 }
@@ -64,22 +74,27 @@ func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *o
 		return nil, "", fmt.Errorf("pack the files for the upload: %w", err)
 	}
 
-	if leftOut := packer.leftOut; len(leftOut) > 0 {
-		note = fmt.Sprintf("The upload of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(leftOut), leftOut[0])
+	var notes []string
+	for _, leftOut := range packer.sheets {
+		notes = append(notes, fmt.Sprintf("The upload leaves out the recovery sheet %q, which belongs in a safe place", leftOut))
 	}
-	return f, note, nil
+	if leftOut := packer.leftOut; len(leftOut) > 0 {
+		notes = append(notes, fmt.Sprintf("The upload of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(leftOut), leftOut[0]))
+	}
+	return f, strings.Join(notes, ".\n"), nil
 }
 
 type filePacker struct {
 	w       *erofs.Writer
 	seen    map[fileID]*erofs.Inode // regular files, so that hard links share an inode
 	leftOut []string
+	sheets  []string // the recovery sheets, which are left out too
 }
 
 // fileID identifies a file of this machine.
 type fileID struct{ device, inode uint64 }
 
-// pack returns the inode for a name in an open directory, or nil for a kind of file that can't be copied. Another user may be
+// pack returns the inode for a name in an open directory, or nil for a file that is left out. Another user may be
 // replacing the files, so each is opened only once, and never through a symbolic link.
 func (p *filePacker) pack(dir int, name, path string) (*erofs.Inode, error) {
 	// Opening a device can have effects, so the kind of the file is checked first.
@@ -112,6 +127,10 @@ func (p *filePacker) pack(dir int, name, path string) (*erofs.Inode, error) {
 // owner and the mode come from the open file, and a FIFO does not block the call.
 func (p *filePacker) packContent(dir int, name, path string) (*erofs.Inode, error) {
 	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	if err != nil && sheetfile.IsAt(path) { // of another user
+		p.sheets = append(p.sheets, path)
+		return nil, nil
+	}
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
@@ -128,6 +147,10 @@ func (p *filePacker) packContent(dir int, name, path string) (*erofs.Inode, erro
 	case unix.S_IFDIR:
 		inode.Entries, err = p.packEntries(f)
 	case unix.S_IFREG:
+		if sheetfile.Is(f) {
+			p.sheets = append(p.sheets, path)
+			return nil, nil
+		}
 		p.seen[idOf(&st)] = inode
 		inode.Data, err = p.w.Write(f)
 	default:

@@ -18,6 +18,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
@@ -237,6 +238,7 @@ func (f *Flake) open(cli *cmdclient.Client) error {
 			f.status.Clear()
 			return requireFlakeConsent(cli.Terminal, flake, sources)
 		},
+		RefuseFile: refuseSheet,
 	}
 
 	// The answer to a question replaces the context of the time limit.
@@ -246,6 +248,14 @@ func (f *Flake) open(cli *cmdclient.Client) error {
 	}
 	f.opened, err = evaluator.Open(ctx, f.ref)
 	return err
+}
+
+// refuseSheet keeps a recovery sheet out of the Nix store, which all users and many guests can read.
+func refuseSheet(path string) error {
+	if !sheetfile.IsAt(path) {
+		return nil
+	}
+	return sheetfile.Refusal(path, "the Nix store")
 }
 
 // evaluationJobs returns how many evaluations this machine can run at once.

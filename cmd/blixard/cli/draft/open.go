@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 )
 
 // openLocal opens the local file that r refers to. Files for a mount are packed first, and note
@@ -27,6 +28,10 @@ func (r ref) openLocal() (f *os.File, note string, err error) {
 	f, err = OpenRegular(path)
 	if err != nil {
 		return nil, "", err
+	}
+	if sheetfile.Is(f) {
+		_ = f.Close()
+		return nil, "", sheetfile.Refusal(path, "the upload")
 	}
 	if err := checkSize(f, maxFileBytes[r.Field]); err != nil {
 		_ = f.Close()

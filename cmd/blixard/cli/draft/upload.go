@@ -58,6 +58,9 @@ func (r ref) resolve(cli *cmdclient.Client, resolveLocal localResolver) (*blixar
 	if errors.Is(err, os.ErrNotExist) {
 		return r.findByName(cli)
 	}
+	if refusal, ok := errors.AsType[*failure.Failure](err); ok {
+		return nil, refusal
+	}
 	if err != nil {
 		return nil, r.usageError("%v", err)
 	}

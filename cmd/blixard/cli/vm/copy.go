@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/guest/archive"
@@ -166,6 +167,12 @@ func (c *CopyCmd) openSource(cli *cmdclient.Client, from string, sockets *archiv
 }
 
 func (c *CopyCmd) copyToVM(ctx context.Context, cli *cmdclient.Client, from, vm, to string) error {
+	if from != "-" {
+		if err := sheetfile.Refuse(from, "the VM "+vm); err != nil {
+			return err
+		}
+	}
+
 	var sockets archive.Omissions
 	in, err := c.openSource(cli, from, &sockets)
 	if err != nil {

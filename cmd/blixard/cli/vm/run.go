@@ -166,6 +166,9 @@ func (c *RunCmd) prepareAndCreate(open cmdclient.Opener, stopped bool) (*cmdclie
 	if err := c.complete(cli, d, realChange); err != nil {
 		return nil, nil, err
 	}
+	if err := draft.CheckShares(cli, d.Name, d.Spec, d.Existing); err != nil {
+		return nil, nil, err
+	}
 	if err := d.ResolveImages(cli); err != nil {
 		return nil, nil, err
 	}

@@ -47,15 +47,18 @@ const (
 	Local       = "local"
 	currentFile = "current"
 	loginFile   = "login.json"
+
+	// SheetPrefix begins the names of recovery sheets, which a Store may have.
+	SheetPrefix = "recovery-sheet"
 )
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9@._-]{0,99}$`)
 
 // CheckName returns a usage error unless a user may give a context this name.
 func CheckName(name string) error {
-	isReserved := name == Local || name == currentFile
+	isReserved := name == Local || name == currentFile || strings.HasPrefix(name, SheetPrefix)
 	if isReserved || !validName.MatchString(name) {
-		return failure.Usagef("--name %q: use letters, digits and @._-, but not %s or %s", name, Local, currentFile)
+		return failure.Usagef("--name %q: use letters, digits and @._-, but not %s, %s or %s*", name, Local, currentFile, SheetPrefix)
 	}
 	return nil
 }

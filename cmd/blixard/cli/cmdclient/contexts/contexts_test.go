@@ -35,7 +35,7 @@ func TestLoginReplacesOnlyContextOfSameUser(t *testing.T) {
 }
 
 func TestCheckNameRejectsPathsAndReservedNames(t *testing.T) {
-	for name, valid := range map[string]bool{"ann@prod": true, "../x": false, ".login": false, Local: false, currentFile: false} {
+	for name, valid := range map[string]bool{"ann@prod": true, "../x": false, ".login": false, Local: false, currentFile: false, "recovery-sheet.txt": false} {
 		if err := CheckName(name); (err == nil) != valid {
 			t.Errorf("%s: %v", name, err)
 		}

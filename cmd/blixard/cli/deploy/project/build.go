@@ -26,6 +26,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -173,6 +174,9 @@ func nameBuild(project *specfile.Project, service *specfile.Service) error {
 	hash := sha256.New()
 	for _, build := range appendWithBases(nil, service.Build) {
 		if err := hashInputs(hash, build, skips); err != nil {
+			if refusal, ok := errors.AsType[*failure.Failure](err); ok {
+				return refusal
+			}
 			return &failure.Failure{
 				Code: failure.ExitError,
 				What: "cannot read the build context of " + service.Name,
@@ -312,6 +316,11 @@ func hashFile(hash io.Writer, path, name string, entry fs.DirEntry) error {
 	fmt.Fprintf(hash, "%q %o %q\n", name, info.Mode(), target)
 	if !info.Mode().IsRegular() {
 		return nil
+	}
+
+	// The builder reads the context by itself, so Blixard can't leave a file out.
+	if sheetfile.IsAt(path) {
+		return sheetfile.Refusal(path, "the build")
 	}
 
 	f, err := os.Open(path)

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -67,7 +68,7 @@ func hashLocal(name string, info fs.FileInfo) (fingerprint, error) {
 		target, err := os.Readlink(name)
 		return hashLink(target), err
 	}
-	if !info.Mode().IsRegular() {
+	if !info.Mode().IsRegular() || sheetfile.IsAt(name) { // uploads leave a recovery sheet out
 		return fingerprint{}, nil
 	}
 

@@ -43,6 +43,9 @@ func Resolve(cli *cmdclient.Client, project *specfile.Project, existing map[stri
 		if err := mounts.addAll(); err != nil {
 			return err
 		}
+		if err := draft.CheckShares(cli, service.Name, service.Spec, existing[service.Name]); err != nil {
+			return err
+		}
 		if service.IsFromCompose() {
 			draft.BundleUploads(&service.VM)
 			recordMounts(project, service)

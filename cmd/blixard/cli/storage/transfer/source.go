@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/docker/engine"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/archive"
@@ -57,7 +58,7 @@ func OpenSource(ctx context.Context, t *output.Terminal, argument string) (*Sour
 		}
 	}
 	if info.IsDir() {
-		return directorySource(argument), nil
+		return directorySource(argument), sheetfile.Refuse(argument, "the volume")
 	}
 
 	write := func(_ context.Context, w io.Writer) error {

@@ -62,8 +62,8 @@ func TestWorkThatAnAbandonEndsIsNoFailure(t *testing.T) {
 // The executor stores the attempt before it notices the Abandon, so the end of the Start also arrives as an exit.
 func TestExitOfAnAbandonedStartIsNoFailure(t *testing.T) {
 	exits := map[string]*Exit{
-		"the start is refused":            {1, vocab.StartFailed, "the VM has left"},
-		"the new process is killed first": {codeSIGKILL, vocab.Exited, "the VM was killed"},
+		"the start is refused":            {Code: 1, Reason: vocab.StartFailed, Message: "the VM has left"},
+		"the new process is killed first": {Code: codeSIGKILL, Reason: vocab.Exited, Message: "the VM was killed"},
 	}
 	runCases(t, exits, func(t *testing.T, exit *Exit) {
 		r := newRig(t)

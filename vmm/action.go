@@ -3,6 +3,7 @@ package vmm
 import (
 	"fmt"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -333,6 +334,9 @@ type Exit struct {
 	Reason vocab.VMReason
 	// Message is one sentence for the user, with the last console output if that helps.
 	Message string
+	// Remedy is the advice of the host, and DiskFault the unchecked report of the guest. Each may be nil.
+	Remedy    *advice.Remedy    `json:",omitempty"`
+	DiskFault *advice.DiskFault `json:",omitempty"`
 }
 
 // The exit codes of a process that a signal has ended.
@@ -366,6 +370,8 @@ type Done struct {
 	Action uint64
 	UID    string
 	Err    string
+	// Remedy is the advice for Err, or nil.
+	Remedy *advice.Remedy
 	// Missing lists, for a failed Start, the uids of the own volumes with one copy that have vanished or shrunk.
 	Missing []string
 	// Runner is the result of a successful Build of a NixOS VM or flake.

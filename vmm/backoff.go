@@ -22,9 +22,10 @@ func (b *backoff) resetBackoff() { *b = backoff{} }
 
 // recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
 func (u *Unit) recordFailedAttempt(now int64) {
-	u.status.lastFailure = u.lastExit.asFailure(u.exitedAttempt)
+	u.status.lastFailure = u.asFailure(u.lastExit, u.exitedAttempt)
 	u.status.lastFailure.UnbootedKernel = u.unbootedKernel()
 	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
+	u.status.remedy = u.remedyFor(u.lastExit)
 }
 
 // failWithBackoff counts a failure, sets the phase to Failed and schedules the next try.

@@ -159,9 +159,10 @@ func (u *Unit) finishBuild(now int64, d Done) {
 		u.build.failed = failedBuilds{}
 	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
 		u.build.failed.count++
-		u.build.failed.message = sanitizeMessage(d.Err)
+		u.build.failed.message = d.Remedy.After(sanitizeMessage(d.Err))
 		u.build.failed.retryAt = now + backoffDelay(u.UID, u.build.failed.count)
 	default:
 		u.failWithBackoff(now, vocab.BuildFailed, d.Err)
+		u.status.remedy = d.Remedy
 	}
 }

@@ -217,7 +217,7 @@ func (k *container) recordExit(now int64, isPoweringOff bool) {
 		exit = k.health.explain(exit, "container")
 	}
 	k.ownExit = exit
-	k.lastFailure = exit.asFailure(k.seen.Attempt)
+	k.lastFailure = k.unit.asFailure(exit, k.seen.Attempt)
 	k.countFailure(now, bootspec.JoinName(k.unit.UID, k.name))
 }
 

@@ -16,7 +16,7 @@ func (k *container) status() *logv1.ContainerStatus {
 
 		Phase:       phase,
 		Reason:      string(reason),
-		Message:     sanitizeMessage(message),
+		Message:     message,
 		ExitCode:    k.exitCode(),
 		Failures:    k.failures,
 		LastFailure: k.lastFailure,
@@ -53,7 +53,7 @@ func (k *container) exitCode() int32 {
 func (k *container) describe(state containerState) (_ logv1.Phase, _ vocab.VMReason, message string) {
 	switch state {
 	case containerWaiting:
-		return logv1.Phase_PHASE_PENDING, vocab.Waiting, describeWait(k.awaited())
+		return logv1.Phase_PHASE_PENDING, vocab.Waiting, sanitizeMessage(describeWait(k.awaited()))
 	case containerDue, containerStarting:
 		return logv1.Phase_PHASE_STARTING, vocab.Starting, "the guest has not reported yet that the program runs"
 	case containerRunning:
@@ -63,10 +63,10 @@ func (k *container) describe(state containerState) (_ logv1.Phase, _ vocab.VMRea
 	case containerStopped:
 		return logv1.Phase_PHASE_STOPPED, vocab.Stopped, "the container was stopped by its user"
 	case containerBackingOff:
-		return logv1.Phase_PHASE_FAILED, k.ownExit.Reason, k.ownExit.Message
+		return logv1.Phase_PHASE_FAILED, k.ownExit.Reason, k.unit.describeExit(k.ownExit)
 	case containerFinished:
 		exit := k.finalExit()
-		return exit.finalPhase(), exit.Reason, exit.Message
+		return exit.finalPhase(), exit.Reason, k.unit.describeExit(exit)
 	}
 	return logv1.Phase_PHASE_UNSPECIFIED, "", ""
 }

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/mark"
 )
 
@@ -183,6 +185,7 @@ func (u *Unit) mayRestart() bool {
 
 	// The policy of an earlier spec may have begun a restart and changed the status.
 	u.setStatus(u.lastExit.finalPhase(), u.lastExit.Reason, u.lastExit.Message)
+	u.status.remedy = u.remedyFor(u.lastExit)
 	return false
 }
 
@@ -242,6 +245,14 @@ func (e *Exit) finalPhase() logv1.Phase {
 	return logv1.Phase_PHASE_FAILED
 }
 
-func (e *Exit) asFailure(attempt uint32) *logv1.Failure {
-	return &logv1.Failure{Attempt: attempt, Reason: string(e.Reason), Message: sanitizeMessage(e.Message), ExitCode: e.Code}
+// remedyFor returns the advice for an exit of the VM or of one of its containers, or nil.
+func (u *Unit) remedyFor(e *Exit) *advice.Remedy {
+	return cmp.Or(e.Remedy, bootspec.RemedyFor(e.DiskFault, u.Want.GetName(), u.Want.GetSpec()))
+}
+
+// describeExit returns the message of an exit with its remedy, for a report.
+func (u *Unit) describeExit(e *Exit) string { return u.remedyFor(e).After(sanitizeMessage(e.Message)) }
+
+func (u *Unit) asFailure(e *Exit, attempt uint32) *logv1.Failure {
+	return &logv1.Failure{Attempt: attempt, Reason: string(e.Reason), Message: u.describeExit(e), ExitCode: e.Code}
 }

@@ -53,7 +53,7 @@ func TestCancelledBuildKeepsTheStatusOfTheEndedGuest(t *testing.T) {
 	r.wantActions(Stop)
 	r.finishAction(Stop, "")
 	r.wantActionsAfter(r.stopDeadline-r.now, Kill)
-	r.endGuest(&Exit{137, "Killed", "by a signal"})
+	r.endGuest(&Exit{Code: 137, Reason: "Killed", Message: "by a signal"})
 	r.wantActions()
 	r.finishAction(Build, "cancelled")
 	wantEqual(t, r.Observation().Reason, string(vocab.Stopped))
@@ -62,7 +62,7 @@ func TestCancelledBuildKeepsTheStatusOfTheEndedGuest(t *testing.T) {
 func TestNewKernelThatHangsIsKilled(t *testing.T) {
 	r := newKernelRig(t)
 	r.wantActionsAfter(bootTimeout+catchUpTime, Kill)
-	r.endGuest(&Exit{137, "Killed", "by a signal"})
+	r.endGuest(&Exit{Code: 137, Reason: "Killed", Message: "by a signal"})
 	r.wantActions()
 	wantEqual(t, r.Observation().LastFailure.UnbootedKernel, "new")
 }

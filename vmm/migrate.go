@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -62,14 +63,17 @@ func (u *Unit) isMigratingOut() bool {
 
 // failMigration records that the assignment's migration has failed on this host. The first reason is
 // kept.
-func (u *Unit) failMigration(why string) {
+func (u *Unit) failMigration(why string) { u.failMigrationWith(why, nil) }
+
+// failMigrationWith is failMigration with a remedy, which may be nil.
+func (u *Unit) failMigrationWith(why string, remedy *advice.Remedy) {
 	move := u.Want.GetMigration()
 	if move == nil || u.migration.failedID == move.Id {
 		return
 	}
 
 	u.migration.failedID = move.Id
-	u.migration.failure = sanitizeMessage(cmp.Or(why, "the reason is not known"))
+	u.migration.failure = remedy.After(sanitizeMessage(cmp.Or(why, "the reason is not known")))
 }
 
 // planSend issues Send when the cluster allows it, or CancelMigration for a migration that is no longer in
@@ -178,15 +182,12 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	// The id of a migration is the index of the incarnation on its target.
 	hasHadAttempt := u.attempt > 0 && u.incarnation == move.Id
 	if hasHadAttempt {
-		why := "the hypervisor on the new host has ended"
-		if u.lastExit != nil {
-			why = u.lastExit.Message
-		}
-		u.failMigration(why)
+		exit := cmp.Or(u.lastExit, &Exit{Message: "the hypervisor on the new host has ended"})
+		u.failMigrationWith(exit.Message, exit.Remedy)
 		return nil
 	}
 	if u.hasBuildFailed() {
-		u.failMigration("this host can't build or fetch the VM's files: " + u.status.message)
+		u.failMigrationWith("this host can't build or fetch the VM's files: "+u.status.message, u.status.remedy)
 		return nil
 	}
 

@@ -46,7 +46,7 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 	// No Build is in progress and the disks are not here, so a transfer that was requested has failed.
 	hasCopyFailed := u.migration.copied == move.Id
 	if hasCopyFailed || u.hasBuildFailed() {
-		u.failMigration(u.status.message)
+		u.failMigrationWith(u.status.message, u.status.remedy)
 		return nil
 	}
 

@@ -3,6 +3,7 @@ package vmm
 import (
 	"strings"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
@@ -12,6 +13,7 @@ type status struct {
 	phase       logv1.Phase
 	reason      vocab.VMReason
 	message     string
+	remedy      *advice.Remedy // for the failure in message, or nil
 	exitCode    int32
 	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
 
@@ -21,6 +23,7 @@ type status struct {
 
 func (u *Unit) setStatus(phase logv1.Phase, reason vocab.VMReason, message string) {
 	u.status.message = sanitizeMessage(message)
+	u.status.remedy = nil
 	u.status.phase = phase
 	u.status.reason = reason
 }
@@ -28,12 +31,13 @@ func (u *Unit) setStatus(phase logv1.Phase, reason vocab.VMReason, message strin
 // maxMessageLen limits a message in bytes, because messages are replicated.
 const maxMessageLen = 4096
 
-// sanitizeMessage truncates s and replaces invalid UTF-8, which protobuf rejects.
+// sanitizeMessage truncates s and replaces invalid UTF-8, which protobuf rejects. The text may quote a guest or a
+// program, so it also loses the bytes of markers, with which it could add a remedy.
 func sanitizeMessage(s string) string {
 	if len(s) > maxMessageLen {
 		s = s[:maxMessageLen]
 	}
-	return strings.ToValidUTF8(s, "?")
+	return advice.Unmarked(strings.ToValidUTF8(s, "?"))
 }
 
 // Observation returns the VM's status for the cluster. The caller sets Sequence.
@@ -47,7 +51,7 @@ func (u *Unit) Observation() *logv1.Observation {
 
 		Phase:       u.status.phase,
 		Reason:      string(u.status.reason),
-		Message:     u.status.message,
+		Message:     u.status.remedy.After(u.status.message),
 		ExitCode:    u.status.exitCode,
 		Failures:    u.failures,
 		LastFailure: u.status.lastFailure,

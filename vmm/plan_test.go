@@ -82,8 +82,8 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 		"default":               {0, powerOff, failed, true},
 		"always":                {restartAlways, powerOff, failed, true},
 		"on failure, crash":     {restartOnFailure, crash, failed, true},
-		"on failure, code 1":    {restartOnFailure, &Exit{1, "Exited", "code 1"}, failed, true},
-		"on failure, panic":     {restartOnFailure, &Exit{0, "Panicked", "kernel panic"}, failed, true},
+		"on failure, code 1":    {restartOnFailure, &Exit{Code: 1, Reason: "Exited", Message: "code 1"}, failed, true},
+		"on failure, panic":     {restartOnFailure, &Exit{Code: 0, Reason: "Panicked", Message: "kernel panic"}, failed, true},
 		"on failure, power off": {restartOnFailure, powerOff, stopped, false},
 		"never, crash":          {restartNever, crash, failed, false},
 		"never, power off":      {restartNever, powerOff, stopped, false},
@@ -164,7 +164,7 @@ func TestBlamelessExitRestartsAtOnceUnderAnyPolicy(t *testing.T) {
 		r := runningRig(t)
 		r.Want.Spec.RestartPolicy = restartNever
 		r.now += 3 * second
-		r.endGuest(&Exit{137, reason, "the cause"})
+		r.endGuest(&Exit{Code: 137, Reason: reason, Message: "the cause"})
 		if reason == vocab.Rebooted {
 			r.wantNoActionsFor(rebootPause - 3*second - 1)
 			r.wantStatus(pending, reason, "the cause")
@@ -268,7 +268,7 @@ func hungRig(t *testing.T) *rig {
 	r.wantActionsAfter(bootTimeout-second+catchUpTime, Kill)
 	r.report.Ready = true // too late
 	r.wantActionsAfter(killRetry, Kill)
-	r.endGuest(&Exit{137, "Killed", "by a signal"})
+	r.endGuest(&Exit{Code: 137, Reason: "Killed", Message: "by a signal"})
 	return r
 }
 

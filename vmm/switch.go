@@ -67,6 +67,6 @@ func (u *Unit) observeSwitch(now int64, r Report) {
 	if r.SwitchError != "" && u.Seen.SwitchError == "" && !isStopping {
 		mark.Reach("nix: a VM restarts because its switch has failed")
 		failure := &Exit{Reason: vocab.SwitchFailed, Message: r.SwitchError}
-		u.status.lastFailure = failure.asFailure(r.Instance.Attempt)
+		u.status.lastFailure = u.asFailure(failure, r.Instance.Attempt)
 	}
 }

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os/exec"
 	"syscall"
@@ -100,7 +101,11 @@ func (e *execution) runProgram() agent.Exit {
 		return agent.Exit{Code: abi.ExitFailed, Message: "the container was stopped before its program started"}
 	}
 	if err != nil {
-		return agent.Exit{Code: abi.ExitFailed, Message: err.Error()}
+		exit := agent.Exit{Code: abi.ExitFailed, Message: err.Error()}
+		if disk, ok := errors.AsType[*container.DiskError](err); ok {
+			exit.DiskFault = &disk.Fault
+		}
+		return exit
 	}
 
 	var command agent.Command

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -105,9 +106,10 @@ func (tx *tx) addEndEvents(node *logv1.Node, vm *logv1.VM, failure *logv1.Failur
 	}
 
 	// A host sends only its newest observation, and it may end an unhealthy VM between two heartbeats.
-	message := record.FirstLine(failure.Message)
+	cause, remedy := advice.CutRemedy(failure.Message)
+	message := record.FirstLine(cause)
 	if vocab.ReasonOf(failure) == vocab.Unhealthy && !isShownUnhealthy(vm, failure.Attempt) {
 		tx.addContainerEvent(vocab.EventVMUnhealthy, vm, node, message)
 	}
-	tx.addContainerEvent(vocab.EventVMFailed, vm, node, text.VMFailed.With(failure.Attempt, failure.Reason, message))
+	tx.addContainerEvent(vocab.EventVMFailed, vm, node, remedy.After(text.VMFailed.With(failure.Attempt, failure.Reason, message)))
 }

@@ -86,7 +86,7 @@ func (s *State) adviseOnTie(vm *logv1.VM, tie *blixardv1.HostTie, ties []*blixar
 	kind := vmspec.KindOfTie(tie)
 	staysShare := vm.Spec.Copies > 1 || bootspec.IsRuntimePath(tie.Subject)
 	if kind == vmspec.TieReadOnlyPath || (kind == vmspec.TieShare && staysShare) {
-		return text.DeclareSharedPath.With(vmspec.ShellWord(tie.Subject))
+		return text.DeclareSharedPath.With(tie.Subject)
 	}
 	if tie.Importable {
 		return s.adviseUnshare(vm, tie, ties)
@@ -94,7 +94,7 @@ func (s *State) adviseOnTie(vm *logv1.VM, tie *blixardv1.HostTie, ties []*blixar
 
 	switch kind {
 	case vmspec.TieShare:
-		return text.ReplaceOrDeclarePath.With(vmspec.ShellWord(tie.Subject))
+		return text.ReplaceOrDeclarePath.With(tie.Subject)
 	case vmspec.TieHostImage:
 		return text.UsePlainVolume.With()
 	case vmspec.TieInterface:
@@ -136,7 +136,7 @@ func (s *State) adviseUnshare(vm *logv1.VM, tie *blixardv1.HostTie, ties []*blix
 	}
 	arguments := vm.Name
 	if slices.ContainsFunc(vm.Spec.GetFlake().GetConfig().GetMounts(), isLeftOut) {
-		arguments += " " + vmspec.ShellWord(tie.Subject)
+		arguments = text.Words.With(vm.Name, tie.Subject)
 	}
 
 	if record.AllowsNewDisks(vm) {
@@ -163,7 +163,7 @@ func (s *State) adviseOnPath(vm *logv1.VM, path string) string {
 			return s.adviseOnTie(vm, tie, ties)
 		}
 	}
-	return text.DeclareSharedPath.With(vmspec.ShellWord(path)) // only an earlier spec has the path
+	return text.DeclareSharedPath.With(path) // only an earlier spec has the path
 }
 
 // explainTies returns a clause for each remedy that a VM needs, or "".
@@ -238,11 +238,11 @@ func (s *State) checkCopyHosts(vm, old *logv1.VM) *logv1.Response {
 			continue
 		}
 		if use.Importable {
-			return refuseField("spec.copies", text.CopiesBesideShare, vm.Name, vmspec.ShellWord(use.Path), count)
+			return refuseField("spec.copies", text.CopiesBesideShare, vm.Name, use.Path, count)
 		}
-		return refuseField("spec.copies", text.CopiesNeedSharedPath, vmspec.ShellWord(use.Path), count)
+		return refuseField("spec.copies", text.CopiesNeedSharedPath, use.Path, count)
 	}
-	return refuseField("spec.copies", text.CopiesNeedSharedPath, vmspec.ShellWord(paths[len(paths)-1]), count)
+	return refuseField("spec.copies", text.CopiesNeedSharedPath, paths[len(paths)-1], count)
 }
 
 // suitsVM reports whether a host has the labels and the paths with which a copy there could take over a VM.

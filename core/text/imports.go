@@ -1,6 +1,10 @@
 package text
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/blixard/blixard/proto/advice"
+)
 
 // The texts about shares and images of a host that become disks.
 var (
@@ -28,7 +32,7 @@ var (
 	ImportHasWriter = define("ImportHasWriter", "%[1]s can't be imported, because the VM %[2]s writes to %[3]s and would continue with other data",
 		"remove that path from %[2]s, or delete %[2]s")
 	ImportHasReader = define("ImportHasReader", "%[1]s can't be imported, because the VM %[2]s reads %[3]s and would see no more changes",
-		"remove that path from %[2]s; or accept that with 'blixard vm update %[2]s %[4]s', and stop %[2]s during the import")
+		"remove that path from %[2]s; or accept that with 'blixard vm update %[2]s %[4]v', and stop %[2]s during the import")
 	ImportUnderWay = define("ImportUnderWay", "the VM %[1]s is importing %[2]s",
 		"wait for that, or end the import with 'blixard vm rollback %[1]s'")
 	VMImporting = define("VMImporting", "the VM %[1]s is importing a path of its host",
@@ -54,13 +58,10 @@ var (
 		"keep the disk, or give the share an absolute path")
 
 	// ReuseFlags has any number of paths as its arguments.
-	ReuseFlags = Computed("ReuseFlags", func(paths []string) string {
+	ReuseFlags = computedWords("ReuseFlags", func(paths []string) string {
 		var flags []string
 		for _, path := range paths {
-			if strings.ContainsAny(path, " !\"#$&'()*;<>?[\\]`{|}~") {
-				path = "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
-			}
-			flags = append(flags, "--reuse-original "+path)
+			flags = append(flags, "--reuse-original "+advice.Word(path))
 		}
 		return strings.Join(flags, " ")
 	})

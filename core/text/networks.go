@@ -77,7 +77,7 @@ var (
 var (
 	NodeAddressFound = define("NodeAddressFound",
 		"%[1]s reports %[2]s outside its known subnets, which stays open to the guests of hosts in other subnets "+
-			"until an admin runs 'blixard node accept-address %[1]s %[2]s'", "")
+			"until an admin runs 'blixard node accept-address %[1]s %[2]v'", "")
 	NodeAddressAccepted  = define("NodeAddressAccepted", "all hosts close %[1]s to their guests", "")
 	NodeAddressesMissing = define("NodeAddressesMissing", "the request names no address", "name one that 'blixard node get %[1]s' shows")
 	NodeLacksAddress     = define("NodeLacksAddress",

@@ -329,6 +329,6 @@ var (
 		"keep the data with on_host_loss wait or with copies; or give them up with 'blixard vm delete %[1]s', and create or deploy the VM again with replace")
 )
 
-// WaitFailed ends the wait for a VM. The arguments are what has happened, its cause, and the advice. The state does not
-// store this error: the template lets a client show the first two apart.
+// WaitFailed ends the wait for a VM. The arguments are what has happened, its cause, and the advice. If the advice begins
+// with the remedy of a host, that is also a fourth argument. The state does not store this error: the template lets a client show its parts apart.
 var WaitFailed = define("WaitFailed", "%[1]s: %[2]s", "%[3]s")

@@ -23,8 +23,8 @@ var (
 		"add it to shared_paths and allow_paths on each host that has the same files ('blixard serve --shared-path %[1]s --allow-path %[1]s')", "")
 	ReplaceOrDeclarePath = define("ReplaceOrDeclarePath",
 		"use a disk in its place; or, if it is one file system, start each host that has it with 'blixard serve --shared-path %[1]s'", "")
-	Unshare               = define("Unshare", "'blixard vm unshare %[1]s' copies the data into disks", "")
-	UnshareWithoutReplace = define("UnshareWithoutReplace", "remove on_host_loss replace, and then 'blixard vm unshare %[1]s' copies the data into disks", "")
+	Unshare               = define("Unshare", "'blixard vm unshare %[1]v' copies the data into disks", "")
+	UnshareWithoutReplace = define("UnshareWithoutReplace", "remove on_host_loss replace, and then 'blixard vm unshare %[1]v' copies the data into disks", "")
 	UnshareLive           = define("UnshareLive", "on that host, 'blixard vm unshare %[1]s' copies the data into volumes", "")
 	UsePlainVolume        = define("UsePlainVolume", "use a raw volume with a plain file name, such as data.img, in its place", "")
 	UseConfiguration      = define("UseConfiguration", "name the NixOS configuration of the flake, and not a package that is a runner", "")
@@ -32,7 +32,7 @@ var (
 	RequireNetworkLabel   = define("RequireNetworkLabel", adviceOnInterface, "")
 	RemoveDevice          = define("RemoveDevice", "remove it, because a VM with devices can't have copies", "")
 	AttachWritable        = define("AttachWritable", "attach it writable, because a reader does not move to a copy", "")
-	LabelAnotherHost      = define("LabelAnotherHost", "give a second host that label with 'blixard node label HOST %[1]s'", "")
+	LabelAnotherHost      = define("LabelAnotherHost", "give a second host that label with 'blixard node label HOST %[1]v'", "")
 	AllowReplace          = define("AllowReplace", "'blixard vm update %[1]s --on-host-loss replace' lets a VM without disks start elsewhere", "")
 	AddHostForCopies      = define("AddHostForCopies", "add a machine with 'blixard node invite', and then use --copies 2", "")
 	AddCopiesLast         = define("AddCopiesLast", "use --copies 2 when the other ties have ended", "")
@@ -56,7 +56,7 @@ var (
 	CopiesNeedSharedPath = define("CopiesNeedSharedPath", "%[2]s copies require as many hosts with the same files in %[1]s, including the VM's own",
 		"add the path to shared_paths on each host that has those files ('blixard serve --shared-path %[1]s'), or use a disk in its place")
 	CopiesNeedLabels = define("CopiesNeedLabels", "%[1]s copies require as many hosts with the labels %[2]s, and the cluster has %[3]s",
-		"label another host with 'blixard node label HOST %[2]s', or ask for fewer copies")
+		"label another host with 'blixard node label HOST %[2]v', or ask for fewer copies")
 	InterfaceNeedsLabel = define("InterfaceNeedsLabel",
 		"a VM with the interface %[1]q of its host can start elsewhere only if it requires a label, because another host may have another network",
 		adviceOnInterface)

@@ -22,6 +22,9 @@
 // a plain string where it is used. Give each variant of a sentence its own template, and don't join
 // fragments: a nested template is a reason, a remedy, or a value such as a time or a list.
 //
+// A place like %[1]s in a command, or after a flag, is one word, which is quoted for a shell when the template is filled.
+// So pass a path as it is. For several words, write %[1]v, and pass [Words] or a list of validated names.
+//
 // The message says what is wrong, with the value. The advice says what to do next. Both are
 // clauses without a full stop. All templates are in this package, where a test reads them as a whole:
 // validation.go (specs), refusals.go (other requests), events.go, reasons.go, and a file for each larger feature.
@@ -33,17 +36,22 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// maxArgument limits the stored bytes of an argument, because users control some arguments.
-const maxArgument = 200
+// The stored bytes of an argument are limited, because users control some arguments. A command works only
+// with whole words, so those may be as long as a path.
+const (
+	maxArgument = 200
+	maxWord     = 4096
+)
 
 // A marker is begin, the name of a template, its arguments, each after a next, and end.
 const (
-	begin = '\x1e'
-	next  = '\x1d'
-	end   = '\x1f'
+	begin = advice.MarkerBegin
+	next  = advice.MarkerNext
+	end   = advice.MarkerEnd
 	// maxDepth limits the nesting of markers.
 	maxDepth = 8
 )
@@ -54,6 +62,7 @@ type Template struct {
 	Name            string
 	message, advice string
 	compute         func(args []string) string // instead of message
+	takesWords      bool                       // compute puts all arguments into a command
 }
 
 var templates = map[string]*Template{}
@@ -78,8 +87,8 @@ func registerTemplate(t *Template) *Template {
 // Error returns an error with a template's reason and sentences. Field may be empty.
 func Error(code logv1.ErrorCode, field string, t *Template, args ...any) *logv1.Error {
 	err := &logv1.Error{Code: code, Field: field, Reason: t.Name}
-	for _, a := range args {
-		err.Args = append(err.Args, formatArgument(a))
+	for i, a := range args {
+		err.Args = append(err.Args, t.formatArgument(i, a))
 	}
 	Fill(err)
 	return err
@@ -102,9 +111,9 @@ func (t *Template) With(args ...any) string {
 	b.Grow(1 + len(t.Name) + usualArgumentBytes*len(args) + 1)
 	b.WriteByte(begin)
 	b.WriteString(t.Name)
-	for _, a := range args {
+	for i, a := range args {
 		b.WriteByte(next)
-		b.WriteString(formatArgument(a))
+		b.WriteString(t.formatArgument(i, a))
 	}
 	b.WriteByte(end)
 	return b.String()
@@ -117,27 +126,42 @@ func (t *Template) Matches(s string) bool {
 }
 
 // formatArgument returns an argument as it is stored: valid UTF-8, of bounded length, and without stray separators.
-func formatArgument(a any) string {
+func (t *Template) formatArgument(index int, a any) string {
 	s, isString := a.(string)
 	if !isString {
 		s = fmt.Sprint(a)
 	}
 	s = strings.ToValidUTF8(s, "\uFFFD")
-	if strings.IndexByte(s, begin) >= 0 { // a marker must stay whole; its arguments are bounded
+	if strings.IndexByte(s, begin) >= 0 && isBalanced(s) { // a marker must stay whole; its arguments are bounded
 		return s
 	}
+	s = advice.Unmarked(s)
 
-	s = strings.Map(func(r rune) rune {
-		if r == next || r == end {
-			return ' '
-		}
-		return r
-	}, s)
-
-	if len(s) > maxArgument {
-		s = strings.ToValidUTF8(s[:maxArgument], "") + "..." // the cut may have split a character
+	limit := maxArgument
+	if len(s) > limit && t.isWord(index) {
+		limit = maxWord
+	}
+	if len(s) > limit {
+		s = strings.ToValidUTF8(s[:limit], "") + "..." // the cut may have split a character
 	}
 	return s
+}
+
+// isBalanced reports whether each separator is in a complete marker. Any other could end the argument, and supply
+// the next ones, such as the name in a command.
+func isBalanced(s string) bool {
+	depth := 0
+	for i := range len(s) {
+		switch {
+		case s[i] == begin:
+			depth++
+		case (s[i] == next || s[i] == end) && depth == 0:
+			return false
+		case s[i] == end:
+			depth--
+		}
+	}
+	return depth == 0
 }
 
 // Sentence returns a string of the state with a sentence in place of each marker. Any string is
@@ -218,6 +242,9 @@ func renderTemplate(name string, args []string) string {
 	if t := templates[name]; t != nil {
 		return t.fillFormat(t.message, args)
 	}
+	if remedy := advice.RemedyName(name); remedy.IsKnown() {
+		return remedy.With(args...).String()
+	}
 	return strings.Join(append([]string{name}, args...), " ")
 }
 
@@ -263,7 +290,7 @@ func (t *Template) fillFormat(format string, args []string) string {
 		if isQuoted := strings.Contains(format, "%["+strconv.Itoa(i+1)+"]q"); !isQuoted {
 			a = withVolumeNames(a)
 		}
-		list[i] = a
+		list[i] = argument(a)
 	}
-	return fmt.Sprintf(format, list...)
+	return fmt.Sprintf(withWordPlaces(format), list...)
 }

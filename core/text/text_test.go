@@ -13,14 +13,14 @@ func TestTemplatesAreClauses(t *testing.T) {
 		t.Fatalf("only %d templates", len(templates))
 	}
 	verb := regexp.MustCompile(`%`)
-	known := regexp.MustCompile(`%\[[1-9]\][sq]`)
+	known := regexp.MustCompile(`%\[[1-9]\][sqv]`)
 	for name, x := range templates {
 		if !regexp.MustCompile(`^[A-Z][A-Za-z0-9]+$`).MatchString(name) {
 			t.Errorf("%q is not one word", name)
 		}
 		for _, s := range []string{x.message, x.advice} {
 			if len(verb.FindAllString(s, -1)) != len(known.FindAllString(s, -1)) {
-				t.Errorf("%s: %q has other places than %%[1]s and %%[1]q", name, s)
+				t.Errorf("%s: %q has other places than %%[1]s, %%[1]q and %%[1]v", name, s)
 			}
 			hasFullStop := strings.HasSuffix(s, ".") && !strings.HasSuffix(s, "...")
 			if hasFullStop || strings.TrimSpace(s) != s {

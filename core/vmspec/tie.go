@@ -205,11 +205,3 @@ func GroupByAdvice(ties []*blixardv1.HostTie) (groups [][]*blixardv1.HostTie) {
 	}
 	return groups
 }
-
-// ShellWord returns a path as an argument of a command that a user may paste into a shell.
-func ShellWord(name string) string {
-	if consistsOf(name, pathRune) && !strings.HasPrefix(name, "-") {
-		return name
-	}
-	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`").Replace(path.Clean(name)) + `"`
-}

@@ -1,4 +1,4 @@
-// Package advice writes the commands that Blixard suggests to its users.
+// Package advice writes the commands that Blixard suggests to its users, and the remedies that hosts report.
 //
 // A user pastes such a command into a shell, and its values may come from a file name, an image or a guest. So a
 // command is a list of words, and only this package quotes them:
@@ -39,6 +39,11 @@ func (c Command) String() string {
 
 // Quoted returns the command as a sentence shows it, in single quotes.
 func (c Command) Quoted() string { return "'" + c.String() + "'" }
+
+// Join returns several pieces of advice as one, without the empty ones.
+func Join(pieces ...string) string {
+	return strings.Join(slices.DeleteFunc(slices.Clone(pieces), func(piece string) bool { return piece == "" }), "; ")
+}
 
 // Path returns a file's path as an argument that no program takes for a flag. The result is not quoted yet.
 func Path(path string) string {

@@ -161,6 +161,10 @@ func outputTo(stream *execStream) agent.Output {
 
 func sendExit(stream *execStream, exit agent.Exit) error {
 	part := &blixardv1.ExecVMExit{ExitCode: int32(exit.Code), Message: exit.Message}
+	if fault := exit.DiskFault; fault != nil {
+		part.DiskFault = agent.Printable(fault.Reason)
+		part.FaultyVolume = agent.Printable(fault.Volume)
+	}
 	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: part}})
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/proto/advice"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -89,10 +90,11 @@ func refusal(err error) error {
 	}
 
 	message := strings.ToValidUTF8(err.Error(), "?") // Protobuf rejects other strings
+	remedy := advice.RemedyOf(err).String()
 	if errors.Is(err, fs.ErrNotExist) {
-		return apierr.NotFound(message, "")
+		return apierr.NotFound(message, remedy)
 	}
-	return apierr.FailedPrecondition(message, "")
+	return apierr.FailedPrecondition(message, remedy)
 }
 
 // exportStalled is how long the receiver of an export may stop reading. The receiver's disk may be slow, but a

@@ -1,18 +1,17 @@
 package resource
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Fulfils reports whether a VM fulfils a condition, after the change with a revision. An error means
@@ -81,7 +80,7 @@ type waitedVM struct {
 }
 
 // failWait ends a wait. In the advice, NAME stands for the VM or the container, and VMNAME always for the VM.
-func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
+func (w waitedVM) failWait(problem, next string) (bool, *logv1.Error) {
 	subject := "VM "
 	if bootspec.IsContainerName(w.Name) {
 		subject = "container "
@@ -90,15 +89,21 @@ func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
 	return false, &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
 		Message: subject + w.Name + " " + text.Sentence(problem),
-		Advice:  strings.NewReplacer("VMNAME", record.VMName(w.VM), "NAME", w.Name).Replace(advice),
+		Advice:  strings.NewReplacer("VMNAME", record.VMName(w.VM), "NAME", w.Name).Replace(next),
 	}
 }
 
 // failWaitBecause is failWait with a cause, which may have many lines. text.Error would shorten it.
-func (w waitedVM) failWaitBecause(problem, cause, advice string) (bool, *logv1.Error) {
-	_, refusal := w.failWait(problem, advice)
+func (w waitedVM) failWaitBecause(problem, message, next string) (bool, *logv1.Error) {
+	_, refusal := w.failWait(problem, next)
+	cause, remedy := advice.CutRemedy(message)
+
 	refusal.Reason = text.WaitFailed.Name
 	refusal.Args = []string{refusal.Message, text.Sentence(cause), refusal.Advice}
+	if remedy != nil { // more specific than the advice of the wait, so it comes first
+		refusal.Args[2] = advice.Join(remedy.String(), refusal.Advice)
+		refusal.Args = append(refusal.Args, remedy.String())
+	}
 	text.Fill(refusal)
 	return false, refusal
 }
@@ -154,8 +159,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
 		return w.failRestore()
 	case len(w.Importing) > 0 && w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(status) == vocab.BuildFailed:
-		cause, remedy := abi.CutRemedy(status.Message)
-		return w.failWaitBecause("still uses its shares instead of disks", cause, cmp.Or(remedy, "blixard logs --build NAME"))
+		return w.failWaitBecause("still uses its shares instead of disks", status.Message, "blixard logs --build NAME")
 	}
 
 	// A VM starts with an earlier spec if its newest one can't be built. That is enough, unless the change has asked

@@ -7,12 +7,14 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // Event converts an event.
 func Event(e *logv1.Event) *blixardv1.Event {
+	cause, remedy := advice.CutRemedy(e.Message)
 	return &blixardv1.Event{
 		Revision:  e.Index,
 		Time:      timestamppb.New(time.Unix(0, e.WallTime)),
@@ -20,7 +22,8 @@ func Event(e *logv1.Event) *blixardv1.Event {
 		Vm:        e.Vm,
 		VmUid:     e.VmUid,
 		Node:      e.Node,
-		Message:   text.Sentence(e.Message),
+		Message:   text.Sentence(cause),
+		Advice:    remedy.String(),
 		Principal: e.Principal,
 	}
 }

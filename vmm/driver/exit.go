@@ -98,6 +98,7 @@ func ExitOf(report agent.Exit) *vmm.Exit {
 	switch {
 	case report.Message != "":
 		exit.Message = fmt.Sprintf("the program did not start: %.800s", agent.Printable(report.Message))
+		exit.DiskFault = report.DiskFault
 	case report.OutOfMemory && report.Code != 0:
 		exit.Reason = vocab.OutOfMemory
 		exit.Message = fmt.Sprintf("the guest's kernel killed a process for lack of memory, and the program ended with exit code %d", report.Code)

@@ -102,7 +102,7 @@ func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
 
 	wasEndedOnPurpose := exit.Reason == vocab.Killed || exit.Reason == vocab.Lapsed
 	if v.rec.Incoming && !wasEndedOnPurpose {
-		exit = &vmm.Exit{Code: 1, Reason: vocab.NotArrived, Message: "the guest has not arrived: " + exit.Message}
+		exit = &vmm.Exit{Code: 1, Reason: vocab.NotArrived, Message: "the guest has not arrived: " + exit.Message, Remedy: exit.Remedy}
 	}
 	if v.rec.Loading && !isEndedByHost(exit) {
 		return interruptedExit

@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/proto/advice"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/executor/isolate"
-	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/ext4"
 	"github.com/blixard/blixard/vmm/storage/original"
@@ -70,7 +70,7 @@ func (h *Host) resolveOriginal(path, takeOver, directoryUID string) (string, err
 	case !allowed.Allows(path) && !bootspec.Within(path, []string{bootspec.MicrovmStateDir}):
 		return "", allowed.Refusal("the path to import", path)
 	}
-	return "", abi.WithRemedy(err, "mount or restore it")
+	return "", advice.MountPath.For(err)
 }
 
 // importedDisk is a volume that is being filled from its original.
@@ -182,8 +182,7 @@ func checkStillHasFiles(assignment *logv1.Assignment, disk *importedDisk) error 
 	for _, planned := range assignment.Spec.GetFlake().GetImports() {
 		hasShrunk := planned.Path == disk.volume.TakeOver && uint64(disk.survey.Files) < planned.FileCount
 		if hasShrunk && !containsFile(disk.path) {
-			return abi.WithRemedy(fmt.Errorf("it had %d files and directories when the import was planned, and has no file now", planned.FileCount),
-				"mount its file system; if it is meant to be empty, put any file into it")
+			return advice.MountOriginal.For(fmt.Errorf("it had %d files and directories when the import was planned, and has no file now", planned.FileCount))
 		}
 	}
 	return nil
@@ -193,7 +192,7 @@ func checkNotInUse(survey original.Survey) error {
 	if survey.InUse == "" {
 		return nil
 	}
-	return abi.WithRemedy(errors.New(survey.InUse), "end that use")
+	return advice.EndUse.For(errors.New(survey.InUse))
 }
 
 // throttled returns a function that writes a line of progress, at most once a second.
@@ -225,8 +224,8 @@ func (v *vm) copyOriginal(ctx context.Context, vmName string, disk *importedDisk
 		report("copying %s: %d of at most %d MiB\n", name, bytes>>20, disk.survey.DataBytes>>20+1)
 	})
 	if errors.Is(err, original.ErrTooSmall) {
-		return abi.WithRemedy(fmt.Errorf("the data no longer fit into %d MiB", disk.volume.SizeMib),
-			fmt.Sprintf("run 'blixard vm unshare %s %s --size %dMiB'", vmName, name, disk.survey.SuggestedSize()>>20))
+		return advice.EnlargeImport.For(fmt.Errorf("the data no longer fit into %d MiB", disk.volume.SizeMib),
+			vmName, name, fmt.Sprintf("%dMiB", disk.survey.SuggestedSize()>>20))
 	}
 	if err != nil {
 		return err
@@ -241,7 +240,7 @@ func checkUnchanged(ctx context.Context, disk *importedDisk) error {
 		return err
 	}
 	if after.Version != disk.survey.Version {
-		return abi.WithRemedy(errors.New("it has changed while it was copied"), "stop the program that writes to it")
+		return advice.StopWriter.For(errors.New("it has changed while it was copied"))
 	}
 	return checkNotInUse(after)
 }

@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -103,8 +103,7 @@ func (h *Host) outdatedOriginals() (list []outdatedOriginal, _ error) {
 
 // refusal returns the error for a VM that would use the original under a name.
 func (o outdatedOriginal) refusal(vmName, name string) error {
-	return abi.WithRemedy(fmt.Errorf("%s is out of date, because the VM %s has imported it into a disk", o.Path, o.VM),
-		fmt.Sprintf("to use the outdated files anyway, run 'blixard vm update %s --reuse-original %s'", vmName, name))
+	return advice.ReuseOriginal.For(fmt.Errorf("%s is out of date, because the VM %s has imported it into a disk", o.Path, o.VM), vmName, name)
 }
 
 // checkImportIsCurrent refuses to copy an original again without a user's permission. name is its path in the spec.

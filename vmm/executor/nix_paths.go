@@ -11,11 +11,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -81,8 +81,8 @@ func (v *vm) runnerPathsOf(assignment *logv1.Assignment) (paths []runnerPath, er
 	for _, image := range nix.VolumeImages(assignment.Runner.StorePath) {
 		// The cluster would neither keep the VM on this host, nor notice that its backups lack the image.
 		if filepath.IsAbs(image) && !slices.Contains(bootspec.HostPaths(assignment.Spec), filepath.Clean(image)) {
-			return nil, abi.WithRemedy(fmt.Errorf("the runner creates the image %s, which the spec does not show, so another host would create an empty one", image),
-				"name the NixOS configuration of the flake and not its package; in a NixOS spec, list the image in nixos.disks")
+			return nil, advice.NameConfiguration.For(
+				fmt.Errorf("the runner creates the image %s, which the spec does not show, so another host would create an empty one", image))
 		}
 
 		isInDirectory := hasDirectory && filepath.IsLocal(image) && !bootspec.HasOwnDisk(assignment.Spec, image)

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -78,7 +78,7 @@ func checkOriginalIsOff(ctx context.Context, dir string) error {
 
 	// A user can start the runner without its service, and a VM without images locks no file.
 	if pid := findHypervisorIn(dir); pid != "" {
-		return abi.WithRemedy(fmt.Errorf("the process %s is a hypervisor in %s, so the VM would run twice", pid, dir), "shut down its guest")
+		return advice.ShutDownOriginal.For(fmt.Errorf("the process %s is a hypervisor in %s, so the VM would run twice", pid, dir))
 	}
 	return nil
 }
@@ -140,15 +140,13 @@ func checkServiceIsOff(ctx context.Context, service string) error {
 	}
 
 	if state := property["ActiveState"]; state != "inactive" && state != "failed" {
-		return abi.WithRemedy(fmt.Errorf("the service %s is %s, so the VM would run twice", service, state),
-			"stop it with 'systemctl stop "+service+"'")
+		return advice.StopService.For(fmt.Errorf("the service %s is %s, so the VM would run twice", service, state), service)
 	}
 
 	isEnabled := strings.HasPrefix(property["UnitFileState"], "enabled")
 	isWanted := property["WantedBy"] != "" || property["RequiredBy"] != "" // NixOS enables it by Wants=
 	if isEnabled || isWanted {
-		return abi.WithRemedy(fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot", service),
-			"set autostart = false in microvm.vms, or remove the VM from microvm.autostart")
+		return advice.DisableAutostart.For(fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot", service))
 	}
 	return nil
 }

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // A start creates a missing share or image, as microvm.nix does. After a failover, a move or a restore, that would give the
@@ -38,8 +38,7 @@ func (h *Host) checkPathsExist(assignment *logv1.Assignment, built []string) err
 		case bootspec.Within(use.Path, h.cfg.SharedPaths):
 			err = h.checkSharedPath(use)
 		case assignment.Spec.Copies > 1 && !slices.Contains(listed, use.Path): // the cluster has checked the listed ones
-			err = abi.WithRemedy(fmt.Errorf("a module shares %s, which only this host has, so no copy of the VM could take over", use.Path),
-				"use a disk in its place, add the path to shared_paths, or set copies to 1")
+			err = advice.ReplaceShare.For(fmt.Errorf("a module shares %s, which only this host has, so no copy of the VM could take over", use.Path))
 		case slices.Contains(assignment.ExistingPaths, use.Path):
 			err = checkExists(use, "the VM has used it before")
 		case use.Kind == bootspec.CredentialPath:
@@ -68,11 +67,9 @@ func (h *Host) checkSharedPath(use bootspec.PathUse) error {
 		}
 
 		if use.ReadOnly {
-			return abi.WithRemedy(fmt.Errorf("%s is missing or empty, so the shared path %s may not be mounted", use.Path, shared),
-				"provide its files on this host; if it is meant to be empty, run 'touch "+marker+"'")
+			return advice.ProvideFiles.For(fmt.Errorf("%s is missing or empty, so the shared path %s may not be mounted", use.Path, shared), marker)
 		}
-		return abi.WithRemedy(fmt.Errorf("the shared path %s may not be mounted: %w", shared, err),
-			"mount it; if it is one file system on all hosts, run 'touch "+marker+"'; if each host has its own, make the share read-only")
+		return advice.MountSharedPath.For(fmt.Errorf("the shared path %s may not be mounted: %w", shared, err), marker)
 	}
 	return checkExists(use, "a start creates nothing in a shared path")
 }
@@ -101,14 +98,14 @@ func checkExists(use bootspec.PathUse, why string) error {
 		return err
 	}
 
-	remedy := "mount or restore it"
+	missing := fmt.Errorf("%s is missing on this host, and %s", use.Path, why)
 	switch {
 	case use.Kind == bootspec.SharePath:
-		remedy += ", or begin with an empty directory: mkdir -p " + use.Path
+		return advice.CreateDirectory.For(missing, use.Path)
 	case !use.ReadOnly:
-		remedy += ", or create a new image with truncate and mkfs"
+		return advice.CreateImage.For(missing)
 	}
-	return abi.WithRemedy(fmt.Errorf("%s is missing on this host, and %s", use.Path, why), remedy)
+	return advice.MountPath.For(missing)
 }
 
 // A host looks at its shared paths once in each sharedPathInterval. A path that hangs for sharedPathTimeout counts as empty.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
@@ -451,7 +452,7 @@ func (v *vm) refuseNixStart(rec *record, reason vocab.VMReason, err error) error
 
 // failStart records an exit that no shim has recorded, and returns err.
 func (v *vm) failStart(reason vocab.VMReason, err error) error {
-	v.rec.Exit = &vmm.Exit{Code: 1, Reason: reason, Message: err.Error()}
+	v.rec.Exit = &vmm.Exit{Code: 1, Reason: reason, Message: err.Error(), Remedy: advice.RemedyOf(err)}
 	v.saveRecord()
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -140,6 +141,7 @@ func (v *vm) reportDone(action vmm.Action, begin time.Time, done vmm.Done, err e
 
 	if err != nil {
 		done.Err = err.Error()
+		done.Remedy = advice.RemedyOf(err)
 		var missing *missingDisks
 		if errors.As(err, &missing) {
 			done.Missing = missing.uids

@@ -114,7 +114,7 @@ func TestAdviceNamesRealCommands(t *testing.T) {
 			return false
 		})
 	}
-	for _, dir := range []string{"..", "../../../core", "../../../rpc", "../../../vmm/plan.go", "../../../nixflake"} {
+	for _, dir := range []string{"..", "../../../core", "../../../rpc", "../../../vmm/plan.go", "../../../nixflake", "../../../proto/advice"} {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if path == "../e2e" { // the harness has the command lines of other programs
 				return fs.SkipDir

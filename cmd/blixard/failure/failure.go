@@ -41,6 +41,8 @@ type Failure struct {
 	What string // what has failed
 	Why  string // the cause; may be empty
 	Next string // what to do next; may be empty
+	// Remedy is the part of Next that a host has reported for a VM; may be empty.
+	Remedy string
 	// request is the request id, if the server has reported one.
 	request string
 }

@@ -40,7 +40,9 @@ type Event struct {
 	// A sentence for people.
 	Message string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
 	// The user who requested the change; empty: the cluster itself.
-	Principal     string `protobuf:"bytes,8,opt,name=principal,proto3" json:"principal,omitempty"`
+	Principal string `protobuf:"bytes,8,opt,name=principal,proto3" json:"principal,omitempty"`
+	// For VMFailed: how to remove the cause, if its host knows that.
+	Advice        string `protobuf:"bytes,2000,opt,name=advice,proto3" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,6 +129,13 @@ func (x *Event) GetMessage() string {
 func (x *Event) GetPrincipal() string {
 	if x != nil {
 		return x.Principal
+	}
+	return ""
+}
+
+func (x *Event) GetAdvice() string {
+	if x != nil {
+		return x.Advice
 	}
 	return ""
 }
@@ -296,7 +305,7 @@ var File_blixard_v1_event_proto protoreflect.FileDescriptor
 const file_blixard_v1_event_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/event.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xda\x01\n" +
+	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf3\x01\n" +
 	"\x05Event\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
@@ -305,7 +314,8 @@ const file_blixard_v1_event_proto_rawDesc = "" +
 	"\x06vm_uid\x18\x05 \x01(\tR\x05vmUid\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\tR\x04node\x12\x18\n" +
 	"\amessage\x18\a \x01(\tR\amessage\x12\x1c\n" +
-	"\tprincipal\x18\b \x01(\tR\tprincipal\"\xc7\x01\n" +
+	"\tprincipal\x18\b \x01(\tR\tprincipal\x12\x17\n" +
+	"\x06advice\x18\xd0\x0f \x01(\tR\x06advice\"\xc7\x01\n" +
 	"\x11ListEventsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +

@@ -465,7 +465,11 @@ type ExecVMExit struct {
 	// does not exist.
 	ExitCode int32 `protobuf:"varint,1,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
 	// Why the program could not be started; empty: it was started.
-	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// Damaged or TooSmall, if the guest reports that it could not mount a disk.
+	DiskFault string `protobuf:"bytes,2000,opt,name=disk_fault,json=diskFault,proto3" json:"disk_fault,omitempty"`
+	// The volume with that fault, as the guest names it; empty: the writable layer.
+	FaultyVolume  string `protobuf:"bytes,2001,opt,name=faulty_volume,json=faultyVolume,proto3" json:"faulty_volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -510,6 +514,20 @@ func (x *ExecVMExit) GetExitCode() int32 {
 func (x *ExecVMExit) GetMessage() string {
 	if x != nil {
 		return x.Message
+	}
+	return ""
+}
+
+func (x *ExecVMExit) GetDiskFault() string {
+	if x != nil {
+		return x.DiskFault
+	}
+	return ""
+}
+
+func (x *ExecVMExit) GetFaultyVolume() string {
+	if x != nil {
+		return x.FaultyVolume
 	}
 	return ""
 }
@@ -1572,11 +1590,14 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x06stdout\x18\x02 \x01(\fH\x00R\x06stdout\x12\x18\n" +
 	"\x06stderr\x18\x03 \x01(\fH\x00R\x06stderr\x12,\n" +
 	"\x04exit\x18\x04 \x01(\v2\x16.blixard.v1.ExecVMExitH\x00R\x04exitB\x06\n" +
-	"\x04part\"C\n" +
+	"\x04part\"\x89\x01\n" +
 	"\n" +
 	"ExecVMExit\x12\x1b\n" +
 	"\texit_code\x18\x01 \x01(\x05R\bexitCode\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"O\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1e\n" +
+	"\n" +
+	"disk_fault\x18\xd0\x0f \x01(\tR\tdiskFault\x12$\n" +
+	"\rfaulty_volume\x18\xd1\x0f \x01(\tR\ffaultyVolume\"O\n" +
 	"\x0fSignalVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x16\n" +

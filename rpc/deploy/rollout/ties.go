@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -97,7 +98,7 @@ func (c *Change) adviseImport(tie *blixardv1.HostTie) string {
 	if c.takesOver() {
 		var flags []string
 		for _, other := range filter(c.Ties, (*blixardv1.HostTie).GetImportable) {
-			flags = append(flags, "--unshare "+vmspec.ShellWord(other.Subject))
+			flags = append(flags, "--unshare "+advice.Word(other.Subject))
 		}
 		return "to copy the data into disks of the VM, deploy with " + strings.Join(flags, " ")
 	}

@@ -45,6 +45,7 @@ package agent
 import (
 	"encoding/json"
 
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
@@ -136,6 +137,8 @@ type Exit struct {
 	Code uint8 `json:"code"`
 	// Message is the reason why the program was not started; empty: it was started.
 	Message string `json:"message,omitempty"`
+	// DiskFault is set if the program was not started because of a disk.
+	DiskFault *advice.DiskFault `json:"disk_fault,omitempty"`
 	// OutOfMemory is set for a main program if the kernel has killed a process for lack of memory.
 	OutOfMemory bool `json:"out_of_memory,omitempty"`
 }

@@ -27,7 +27,7 @@ var (
 
 // Config describes the containers that a guest runs.
 type Config struct {
-	// VM is the name of the VM, for errors.
+	// VM is the name of the VM, for the errors of the agents of 0.1.0.
 	VM string `json:"vm,omitempty"`
 	// Containers has either one without a name, or those of a pod.
 	Containers []*Container `json:"containers"`

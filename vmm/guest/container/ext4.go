@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
@@ -59,16 +60,25 @@ func fillsDisk(disk *os.File) bool {
 // errUnmountable means that the kernel has rejected the content of a disk.
 var errUnmountable = errors.New("the disk is damaged or has no ext4 file system")
 
-var errTooSmall = abi.WithRemedy(fmt.Errorf("a volume of less than %d MiB gets no file system", abi.MinFormattedBytes>>20), "create a larger one")
+var errTooSmall = fmt.Errorf("a volume of less than %d MiB gets no file system", abi.MinFormattedBytes>>20)
 
-// withWayBack adds the remedies to errUnmountable. subject is the volume or the VM whose backups have the disk.
-func withWayBack(err error, volume, subject string) error {
-	if !errors.Is(err, errUnmountable) {
-		return err
+// DiskError is the failure to mount a disk, with the reason from which the host chooses its advice.
+type DiskError struct {
+	error
+	Fault advice.DiskFault
+}
+
+func (e *DiskError) Unwrap() error { return e.error }
+
+// withFault returns a DiskError in place of an error that is due to the disk. volume is "" for the writable layers.
+func withFault(err error, volume string) error {
+	switch {
+	case errors.Is(err, errUnmountable):
+		return &DiskError{err, advice.DiskFault{Reason: advice.DiskDamaged, Volume: volume}}
+	case errors.Is(err, errTooSmall):
+		return &DiskError{err, advice.DiskFault{Reason: advice.DiskTooSmall, Volume: volume}}
 	}
-	remedy := fmt.Sprintf("if the disk has copies, run 'blixard volume verify %s', and replace this copy, the writer's, with "+
-		"'blixard volume repair %s --from HOST', where HOST has a mirror; otherwise run 'blixard backup restore %s'", volume, volume, subject)
-	return abi.WithRemedy(err, remedy)
+	return err
 }
 
 // mountExt4 mounts a disk for writing, and grows its file system to the size of the disk.

@@ -171,7 +171,7 @@ func (g *Guest) mountNewSource(m Mount, dir string) error {
 			return err
 		}
 	}
-	return withWayBack(mountVolume(device, dir, uses), m.Volume, m.Volume)
+	return withFault(mountVolume(device, dir, uses), m.Volume)
 }
 
 // use is one mount of a disk or a share.

@@ -34,7 +34,7 @@ func (g *Guest) mountLayerDisk() error {
 	}
 	g.offerModulesOnce() // for the trial after a crash
 	if err := mountExt4(device, layerDir); err != nil {
-		return withWayBack(err, g.config.VM+"/"+writableLayerDisk, g.config.VM)
+		return withFault(err, "")
 	}
 	layer, err := os.Open(layerDir)
 	if err != nil {

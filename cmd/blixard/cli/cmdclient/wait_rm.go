@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
@@ -84,25 +85,26 @@ func (cli *Client) awaitRemoval(vm *blixardv1.VM) error {
 	if *exitCode == 0 {
 		return nil
 	}
+	event := cli.FindFailure(vm)
 	return &failure.Failure{
 		Code: failure.ExitError,
 		What: "VM " + vm.Name + " has failed, and was deleted because of --rm",
-		Why:  cli.FindFailure(vm),
-		Next: "create the VM without --rm to keep its logs",
+		Why:  event.GetMessage(),
+		Next: advice.Join(event.GetAdvice(), "create the VM without --rm to keep its logs"),
 	}
 }
 
-// FindFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
-func (cli *Client) FindFailure(vm *blixardv1.VM) string {
+// FindFailure returns the event of a VM's failure, or nil. The events remain when --rm has deleted the VM.
+func (cli *Client) FindFailure(vm *blixardv1.VM) *blixardv1.Event {
 	list, err := cli.API.Event.ListEvents(cli.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
 	if err != nil {
-		return ""
+		return nil
 	}
 
 	for _, event := range list.Events {
 		if vocab.TypeOf(event) == vocab.EventVMFailed {
-			return event.Message
+			return event
 		}
 	}
-	return ""
+	return nil
 }

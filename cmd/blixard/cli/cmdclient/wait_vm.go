@@ -291,26 +291,36 @@ func unreachableConditionError(detail *blixardv1.Error, now *blixardv1.VM, revis
 	}
 
 	const maxLines = 12
-	what, why := SplitWaitFailure(detail)
-	return &failure.Failure{Code: code, What: what, Why: output.ElideLines(why, maxLines), Next: detail.Advice}
+	f := WaitFailure(detail)
+	f.Code = code
+	f.Why = output.ElideLines(f.Why, maxLines)
+	return f
 }
 
-// SplitWaitFailure returns what has ended a wait for a VM, and the cause. Any other error has only its message.
-func SplitWaitFailure(detail *blixardv1.Error) (what, why string) {
+// WaitFailure returns the parts of the error that has ended a wait for a VM. Any other error has no Why.
+func WaitFailure(detail *blixardv1.Error) *failure.Failure {
+	f := &failure.Failure{What: detail.GetMessage(), Next: detail.GetAdvice()}
 	args := detail.GetMessageArgs()
 	if detail.GetMessageKey() != text.WaitFailed.Name || len(args) < 2 {
-		return detail.GetMessage(), ""
+		return f
 	}
-	return args[0], args[1]
+
+	f.What = args[0]
+	f.Why = args[1]
+	if len(args) > 3 {
+		f.Remedy = args[3]
+	}
+	return f
 }
 
 // commandForFailedVersion matches advice that assumes that a VM still has the version for which a wait has failed.
 var commandForFailedVersion = regexp.MustCompile(`blixard (logs|vm (start|stop|delete|rollback))\b`)
 
-// AdviceAfterRollback returns the advice of a failed wait, or "" if it could hit the version that a rollback has brought back.
+// AdviceAfterRollback returns the advice of a failed wait, or only the remedy of its host if the rest could hit the
+// version that a rollback has brought back.
 func AdviceAfterRollback(wait *failure.Failure) string {
 	if commandForFailedVersion.MatchString(wait.Next) {
-		return ""
+		return wait.Remedy
 	}
 	return wait.Next
 }

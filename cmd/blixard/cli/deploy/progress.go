@@ -122,16 +122,15 @@ func explainFailure(run *rollout.Rollout) *failure.Failure {
 	}
 
 	cause := failure.AsFailure(run.Failure.Cause)
-	what, why := cmdclient.SplitWaitFailure(client.ErrorDetail(run.Failure.Cause))
-	if why == "" {
-		what = cause.What
-		why = cause.Why
+	shown := cmdclient.WaitFailure(client.ErrorDetail(run.Failure.Cause))
+	if shown.Why == "" {
+		shown = cause
 		f.Next = cmp.Or(f.Next, cause.Next)
 	} else { // a remedy of the wait is on the host, and not in the source
-		f.Next = cmp.Or(cmdclient.AdviceAfterRollback(cause), f.Next, "remove the cause, and deploy again")
+		f.Next = cmp.Or(cmdclient.AdviceAfterRollback(shown), f.Next, "remove the cause, and deploy again")
 	}
-	f.What = what
-	f.Why = output.ElideLines(why, causeLines)
+	f.What = shown.What
+	f.Why = output.ElideLines(shown.Why, causeLines)
 	if cause.Code == failure.ExitTimeout || cause.Code == failure.ExitDenied {
 		f.Code = cause.Code
 	}

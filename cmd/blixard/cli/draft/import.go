@@ -14,7 +14,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Import is a share or an image that is to become a disk, with what its host has found there.
@@ -96,12 +95,11 @@ func (im Importer) inspect(cli *cmdclient.Client, original string) (*blixardv1.I
 // refusal names the import in the error of its inspection.
 func (im Importer) refusal(original string, err error) error {
 	cause := failure.AsFailure(err)
-	why, remedy := abi.CutRemedy(cause.What)
 	return &failure.Failure{
 		Code: cause.Code,
 		What: output.OneLine(fmt.Sprintf("cannot import %s for %s", original, im.Name)),
-		Why:  output.OneLine(why),
-		Next: cmp.Or(cause.Next, output.OneLine(remedy)),
+		Why:  output.OneLine(cause.What),
+		Next: cause.Next,
 	}
 }
 

@@ -49,10 +49,28 @@ func TestPrintErrorShowsCauseAdviceAndRequest(t *testing.T) {
 	}
 }
 
-func TestPrintErrorMovesTheRemedyOfAFailedStartToNext(t *testing.T) {
+func TestQuotedTextWritesNoLineOfAnError(t *testing.T) {
+	for name, c := range map[string]struct{ text, want string }{
+		"the format of 0.1.0":   {"b; next: c", "b; next: c"},
+		"a newline":             {"b\n  next:    c", "b\n             > next:    c"},
+		"an invisible prefix":   {"b\n\u200bWhy: c", "b\n           > \u200bWhy: c"},
+		"a carriage return":     {"b\r  next: c", "b   next: c"},
+		"an escape sequence":    {"b\x1b[Enext: c", "b [Enext: c"},
+		"a separator of lines":  {"b\u2028next: c", "b next: c"},
+		"an ordinary next line": {"b\n  at a.nix:1", "b\n             at a.nix:1"},
+	} {
+		var out strings.Builder
+		(&Terminal{Err: &out}).PrintError(&failure.Failure{What: "a", Why: c.text, Next: "d"}, "")
+		if want := "blixard: a\n  why:     " + c.want + "\n  next:    d\n"; out.String() != want {
+			t.Errorf("%s: got %q, want %q", name, &out, want)
+		}
+	}
+}
+
+func TestPlainErrorWritesNoNextLine(t *testing.T) {
 	var out strings.Builder
-	(&Terminal{Err: &out}).PrintError(&failure.Failure{What: "a", Why: "b; next: c", Next: "d"}, "")
-	if want := "blixard: a\n  why:     b\n  next:    c; d\n"; out.String() != want {
-		t.Errorf("the error is:\n%s", &out)
+	(&Terminal{Err: &out}).PrintError(errors.New("the registry has answered: no\n  next:    c"), "")
+	if want := "blixard: the registry has answered: no\n  > next:    c\n"; out.String() != want {
+		t.Errorf("got %q, want %q", &out, want)
 	}
 }

@@ -1,15 +1,10 @@
 package output
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"io"
 
 	"google.golang.org/protobuf/proto"
-
-	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Format is a value of -o.
@@ -107,38 +102,4 @@ func (t *Terminal) printAsOneTable(results []Result) error {
 		return nil
 	}
 	return all.Print(t.Out, t.Format == FormatWide)
-}
-
-// PrintError prints an error, which may be nil, and returns its exit code. requestID is printed if the
-// error has no id of its own.
-func (t *Terminal) PrintError(err error, requestID string) int {
-	if err == nil {
-		return 0
-	}
-	var exit failure.ProgramExit
-	if errors.As(err, &exit) {
-		return int(exit)
-	}
-
-	f := failure.AsFailure(err)
-
-	// The remedy of a host or a guest is more specific than the advice of the command.
-	why, next := abi.CutRemedy(f.Why)
-	if next != "" && f.Next != "" {
-		next += "; "
-	}
-	next += f.Next
-
-	fmt.Fprintf(t.Err, "blixard: %s\n", f.What)
-	t.printDetail("why:", why)
-	t.printDetail("next:", next)
-	t.printDetail("request:", cmp.Or(failure.RequestID(err), requestID))
-	return f.Code
-}
-
-// printDetail prints a line below an error, unless the text is empty.
-func (t *Terminal) printDetail(label, text string) {
-	if text != "" {
-		fmt.Fprintf(t.Err, "  %-8s %s\n", label, text)
-	}
 }

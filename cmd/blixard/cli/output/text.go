@@ -21,7 +21,8 @@ func OneLine(s string) string { return strings.ReplaceAll(stripControls(s), "\n"
 // stripControls is like OneLine, but keeps newlines.
 func stripControls(s string) string {
 	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) && r != '\n' {
+		movesText := unicode.In(r, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+		if movesText && r != '\n' {
 			return ' '
 		}
 		return r
@@ -122,7 +123,7 @@ func ElideLines(s string, limit int) string {
 		lastLines := lines[len(lines)-(limit-2):] // the first line and the dots count, too
 		lines = slices.Concat(lines[:1], []string{"..."}, lastLines)
 	}
-	return strings.Join(lines, "\n           ")
+	return strings.Join(lines, "\n"+detailIndent)
 }
 
 // FirstLine returns the first line of s, followed by "..." if there are more.

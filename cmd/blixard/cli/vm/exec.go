@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"errors"
 	"os"
 	"strings"
 
@@ -89,7 +90,11 @@ func (c *AttachCmd) Run(cli *cmdclient.Client) error {
 // attachToVM is runProgram for the main program of a VM.
 func attachToVM(cli *cmdclient.Client, vm *blixardv1.VM, connected streams) error {
 	connected.tty = vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal() && !connected.onlyStart
-	return runProgram(cli, &blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, connected)
+	err := runProgram(cli, &blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, connected)
+	if f, ok := errors.AsType[startFailure](err); ok {
+		f.Next = cmdclient.AdviseOnDisk(vm, f.exit)
+	}
+	return err
 }
 
 // splitCommand splits "NAME [--] COMMAND...".

@@ -42,7 +42,10 @@ var (
 )
 
 // startFailure is the failure of a program that did not start. The code is the exit code of the program.
-type startFailure struct{ *failure.Failure }
+type startFailure struct {
+	*failure.Failure
+	exit *blixardv1.ExecVMExit
+}
 
 func (f startFailure) Unwrap() error { return f.Failure }
 
@@ -149,7 +152,7 @@ func (p *remoteProgram) result(vm string, exit *blixardv1.ExecVMExit, streamErr 
 			Code: int(exit.ExitCode),
 			What: "the program did not start in " + vm,
 			Why:  output.OneLine(exit.Message),
-		}}
+		}, exit}
 	}
 	if exit.GetExitCode() != 0 {
 		return failure.ProgramExit(exit.ExitCode)

@@ -191,8 +191,8 @@ func awaitBoot(cli *cmdclient.Client, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	if err == nil || cli.IsTimeUp(err) {
 		return now, err
 	}
-	if why := cli.FindFailure(vm); why != "" {
-		return now, &failure.Failure{Code: failure.ExitError, What: "the VM did not start", Why: why}
+	if event := cli.FindFailure(vm); event != nil {
+		return now, &failure.Failure{Code: failure.ExitError, What: "the VM did not start", Why: event.Message, Next: event.Advice}
 	}
 	return now, err
 }

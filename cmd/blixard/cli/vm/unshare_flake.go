@@ -11,8 +11,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -312,7 +312,7 @@ func undoFailedImport(cli *cmdclient.Client, updated *blixardv1.VM, generation u
 func adviseReturn(cli *cmdclient.Client, name string, imports []draft.Import) {
 	command := "blixard vm rollback " + name + " --now"
 	for _, imported := range imports {
-		command += " --reuse-original " + vmspec.ShellWord(imported.Path)
+		command += " --reuse-original " + advice.Word(imported.Path)
 	}
 	fmt.Fprintf(cli.Err, "The copy is complete, and %s has its new disks. '%s' returns to the shares, without the writes since the copy.\n",
 		name, output.OneLine(command))

@@ -28,6 +28,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -180,7 +181,8 @@ func (a *agent) attach(ctx context.Context) error {
 		Code: failure.ExitError,
 		What: "cannot mount the volume " + a.volume,
 		Why:  output.OneLine(first.GetExit().GetMessage()),
-		Next: "if the volume has partitions or another file system than ext4, use 'blixard cp' with its VM",
+		Next: advice.Join(cmdclient.AdviseOnDisk(a.vm, first.GetExit()),
+			"if the volume has partitions or another file system than ext4, use 'blixard cp' with its VM"),
 	}
 }
 

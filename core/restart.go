@@ -43,14 +43,18 @@ func (n *Node) isAboutToStop() bool { return n.restartBegunAt != 0 || n.shutdown
 // isRestarting returns HostFacts.Restarting.
 func (h *host) isRestarting() bool { return h.isAboutToStop() || h.quorumStops }
 
-// reportedFacts returns the executor's facts, and whether the host restarts.
+// reportedFacts returns the executor's facts that the cluster can store, and whether the host restarts.
 func (h *host) reportedFacts() *logv1.HostFacts {
-	if h.facts == nil || !h.isRestarting() {
+	hidesPurges := len(h.facts.GetPurges()) > 0 && h.settings.GetClusterVersion() < record.TrashClusterVersion
+	if h.facts == nil || (!h.isRestarting() && !hidesPurges) {
 		return h.facts
 	}
 
 	facts := logv1.Shallow(h.facts)
-	facts.Restarting = true
+	facts.Restarting = h.isRestarting()
+	if hidesPurges {
+		facts.Purges = nil
+	}
 	return facts
 }
 

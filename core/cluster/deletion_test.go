@@ -37,7 +37,7 @@ func TestVolumeOfDeletedVMIsPurgedOnlyByARequestThatMeansIt(t *testing.T) {
 
 			volume := s.Volume("data")
 			wantEqual(t, volume.GetDeleting().GetCause(), c.want)
-			wantProto(t, volume.Copies[0].GetRemoving().GetDeletion(), volume.GetDeleting())
+			wantEqual(t, volume.Copies[0].GetRemoving().GetDeletion().GetCause(), c.want)
 		})
 	}
 }

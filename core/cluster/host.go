@@ -55,6 +55,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	tx.startHostEpoch(host, op.BootId)
 	if op.Facts != nil {
 		tx.recordDiskHang(node, op.Facts)
+		tx.recordPurges(node, op.Facts.Purges)
 		host.Facts = op.Facts
 	}
 
@@ -295,6 +296,9 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.retryPending() // VMs that have waited for its lease come before new ones
 	}
 	tx.putRecord(nodeKey(node.Id), node)
+	for _, volume := range slices.Concat(tx.volumesOf(node.Id), tx.copiesOf(node.Id)) {
+		tx.releaseName(volume)
+	}
 
 	switch {
 	case op.Lapsed:

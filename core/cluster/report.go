@@ -29,6 +29,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	node := copyNode(old)
 	if op.Facts != nil {
 		tx.recordDiskHang(node, op.Facts)
+		tx.recordPurges(node, op.Facts.Purges)
 		node.Host.Facts = op.Facts
 	}
 	if op.Network != nil {

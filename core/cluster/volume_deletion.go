@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/lifecycle"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -31,6 +32,7 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 
 	// A repeated request can only skip the trash, on the hosts that still have the volume.
 	if volume.IsDeleting() && !op.Purge {
+		tx.releaseName(volume)
 		return volumeResponse(volume)
 	}
 	if user := tx.otherUser(volume, ""); user != "" {
@@ -85,11 +87,10 @@ func (s *State) newDeletionWithVM(volume *logv1.ClusterVolume, vm *logv1.VM) *lo
 // startVolumeDeletion requests the deletion of an unused volume and its copies, and returns the
 // updated record.
 func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume, deletion *logv1.Deletion) *logv1.ClusterVolume {
-	volume := clone(old)
-	volume.State = &logv1.ClusterVolume_Deleting{Deleting: deletion}
-	volume.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
-	volume.Status.Message = text.HostIsDeletingIt.With(volume.Node)
-	tx.removeCopies(volume)
+	if tx.Settings().GetClusterVersion() >= record.TrashClusterVersion {
+		deletion.Time = tx.wallTime()
+	}
+	volume := tx.asDeleted(old, deletion)
 
 	// If the volume is unbound or its host was removed, there is no report to wait for.
 	if tx.Node(volume.NodeId).GetHost() == nil {
@@ -98,20 +99,44 @@ func (tx *tx) startVolumeDeletion(old *logv1.ClusterVolume, deletion *logv1.Dele
 	}
 
 	tx.putRecord(volumeKey(volume.Name), volume)
+	tx.releaseName(volume)
 	return volume
 }
 
-// removeCopies marks all copies of a deleted volume for removal. An earlier removal keeps its cause, except for a purge.
-func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
-	for _, c := range v.Copies {
-		if c.IsRemoving() && v.GetDeleting().Cause != logv1.DeletionCause_DELETION_CAUSE_PURGED {
-			continue
-		}
+// releasedInfix separates the former name of a volume from the rest of the name under which its deletion continues.
+const releasedInfix = ".deleted."
 
-		deletion := clone(v.GetDeleting())
-		deletion.Outdated = !c.GetMirror().IsInSync()
-		c.SetRemoving(deletion)
+// releaseName continues the deletion of a volume under another name, if only hosts that don't respond have yet to report
+// it. Suppose that the mirror of data is on n2, which has lost its power, and a user deletes data by mistake. The trash of n1
+// has all writes, and the user must be able to restore them as data before n2 returns.
+//
+// A volume that only one host has ever stored keeps its name, because nothing of its deletion has happened.
+func (tx *tx) releaseName(volume *logv1.ClusterVolume) {
+	hasHadOtherHosts := volume.Replication != nil || volume.NodeId == 0
+	if !volume.IsDeleting() || !volume.IsNamed() || !hasHadOtherHosts {
+		return
 	}
+	if slices.ContainsFunc(lifecycle.Hosts(volume), tx.nodeResponds) {
+		return
+	}
+	tx.forgetVolume(volume)
+
+	// No user can choose a name of this form.
+	aside := clone(volume)
+	aside.Name = fmt.Sprintf("%s%s%d-%d", volume.Name, releasedInfix, tx.meta.Generation, tx.index)
+	aside.Role = logv1.VolumeRole_VOLUME_ROLE_REPLACED
+	aside.Project = ""
+	aside.Tags = nil
+	tx.putRecord(volumeKey(aside.Name), aside)
+}
+
+// nameOnHosts returns the name that hosts get for a volume, and show in their trash. releaseName does not change it.
+func nameOnHosts(volume *logv1.ClusterVolume) string {
+	if volume.Owner != "" || !volume.IsReplaced() {
+		return volume.Name
+	}
+	name, _, _ := strings.CutLast(volume.Name, releasedInfix)
+	return name
 }
 
 // dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
@@ -134,6 +159,7 @@ func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64)
 		volume.Status.Message = text.CopiesToDelete.With(holder.GetName())
 	}
 	tx.putRecord(volumeKey(volume.Name), volume)
+	tx.releaseName(volume)
 }
 
 // dropVolume releases a deleted volume that is gone from its host. The record stays until all copies
@@ -153,6 +179,7 @@ func (tx *tx) dropVolume(volume *logv1.ClusterVolume, node *logv1.Node) {
 	volume.Node = ""
 	volume.Status.Message = text.CopiesToDelete.With(awaitedHost.GetName())
 	tx.putRecord(volumeKey(volume.Name), volume)
+	tx.releaseName(volume)
 }
 
 // forgetVolume drops the record of a volume whose files are deleted.

@@ -94,7 +94,7 @@ func (s *State) desiredVolumeOn(v *logv1.ClusterVolume, node uint64) *logv1.Desi
 func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume {
 	desired := &logv1.DesiredVolume{
 		Uid:             volume.Uid,
-		Name:            volume.Name,
+		Name:            nameOnHosts(volume),
 		Owner:           volume.Owner,
 		Disk:            volume.Disk,
 		CopyId:          volume.CopyId,
@@ -127,7 +127,7 @@ func (s *State) desiredVolume(volume *logv1.ClusterVolume) *logv1.DesiredVolume 
 func (s *State) desiredCopy(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.DesiredVolume {
 	return &logv1.DesiredVolume{
 		Uid:             v.Uid,
-		Name:            v.Name,
+		Name:            nameOnHosts(v),
 		Owner:           v.Owner,
 		Disk:            v.Disk,
 		Format:          v.Spec.Format,

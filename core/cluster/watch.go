@@ -78,8 +78,8 @@ func (n *Delta) Add(s *State, r Resource) {
 	}
 }
 
-// isWatched reports whether watchers see a volume. An own volume is a part of its VM, and a staged one has no name yet.
-func isWatched(volume *logv1.ClusterVolume) bool { return volume.Owner == "" && !volume.IsStaged() }
+// isWatched reports whether watchers see a volume.
+func isWatched(volume *logv1.ClusterVolume) bool { return volume.IsNamed() }
 
 // appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,
 // because WithDerivedStatus depends on that. Standby placements are skipped.

@@ -122,7 +122,7 @@ func appendConfig(terms []SearchTerm, record proto.Message) []SearchTerm {
 	case *logv1.Node:
 		terms = appendNodeConfig(terms, r)
 	case *logv1.ClusterVolume:
-		terms = appendIf(terms, Listed, r.Owner == "" && !r.IsStaged())
+		terms = appendIf(terms, Listed, r.IsNamed())
 	case *logv1.ClusterNetwork:
 		terms = append(terms, Listed)
 		terms = appendIf(terms, ReachesHosts, len(r.Spec.GetHostPorts()) > 0)

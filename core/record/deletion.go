@@ -23,3 +23,6 @@ func RequestedCause(purge bool) logv1.DeletionCause {
 	}
 	return logv1.DeletionCause_DELETION_CAUSE_REQUESTED
 }
+
+// TrashClusterVersion is the cluster version that Deletion.spare, Deletion.time and HostFacts.purges need.
+const TrashClusterVersion = 2

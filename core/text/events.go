@@ -72,6 +72,7 @@ var (
 	VMMigratedOffline     = define("VMMigratedOffline", "the VM has started on %[1]s", "")
 	VMMigratingLive       = define("VMMigratingLive", "live to %[1]s", "")
 	VMMigratingStopped    = define("VMMigratingStopped", "the disks of the stopped VM move to %[1]s", "")
+	TrashPurged           = define("TrashPurged", "the host needed space, and has purged %[1]s of the disks in its trash, with %[2]s MiB: %[3]s", "")
 	VMMigratingOffline    = define("VMMigratingOffline", "the VM is stopped, and starts on another host", "")
 	VMNotMigrated         = define("VMNotMigrated", "not moved to %[1]s: %[2]s", "")
 	VMPauseRequested      = define("VMPauseRequested", "a user has paused the VM", "")

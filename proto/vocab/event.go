@@ -83,6 +83,7 @@ const (
 	EventVolumeFailed      EventType = "VolumeFailed"
 	EventVolumeLost        EventType = "VolumeLost"
 	EventVolumeDeleted     EventType = "VolumeDeleted"
+	EventTrashPurged       EventType = "TrashPurged"    // a host has purged deleted disks early, to free space
 	EventVolumeFound       EventType = "VolumeFound"    // a restored cluster has found the volume on a host
 	EventVolumeAccepted    EventType = "VolumeAccepted" // a user has chosen the data of a volume after a restore
 )

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -15,6 +16,7 @@ var waitingRepairs = []struct {
 	version uint32
 	what    string
 }{
+	{record.TrashClusterVersion, "a full host purges the copies in its trash without an event, and doesn't spare the last one"},
 	{vmspec.OneOffClusterVersion, "a command of 'run' or 'compose run' is still repeated after a reboot or a failover"},
 	{network.PublicSourcesClusterVersion, "a client from the internet still gets a private address when one host passes it on to another"},
 }

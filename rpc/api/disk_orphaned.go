@@ -33,12 +33,12 @@ func (s diskService) ListOrphanedDisks(
 		return nil, err
 	}
 
-	list, unreachable := s.listOrphanedDisks(ctx, view, view.Nodes)
-	list = slices.DeleteFunc(list, func(disk *logv1.OrphanedDisk) bool {
-		isInTrash := disk.ExpireTime != nil
-		return isInTrash != req.Trash
-	})
-	return &blixardv1.ListOrphanedDisksResponse{Disks: resource.Each(list, resource.OrphanedDisk), UnreachableNodes: unreachable}, nil
+	files, unreachable := s.listOrphanedDisks(ctx, view, view.Nodes)
+	response := &blixardv1.ListOrphanedDisksResponse{UnreachableNodes: unreachable}
+	for _, entry := range groupDisks(view, files) {
+		response.Disks = append(response.Disks, entry.listed(req.Trash)...)
+	}
+	return response, nil
 }
 
 func (s diskService) GetOrphanedDisk(ctx context.Context, req *blixardv1.GetOrphanedDiskRequest) (*blixardv1.OrphanedDisk, error) {
@@ -52,18 +52,30 @@ func (s diskService) GetOrphanedDisk(ctx context.Context, req *blixardv1.GetOrph
 func (s diskService) DeleteOrphanedDisk(
 	ctx context.Context, req *blixardv1.DeleteOrphanedDiskRequest,
 ) (*blixardv1.OrphanedDisk, error) {
-	disk, host, err := s.findOrphanedDisk(ctx, req.Id, req.Node)
+	found, err := s.findEntry(ctx, req.Id, req.Node)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.requireOwnerRight(ctx, disk); err != nil {
-		return nil, err
+	if found.id != "" {
+		found.files = slices.DeleteFunc(found.files, hasLeftTrash)
+	}
+	if len(found.files) == 0 {
+		return nil, errNoEntry(req.Id, found.unreachable)
 	}
 
-	if err := s.hosts.DeleteOrphanedDisk(ctx, host, disk.Id); err != nil {
-		return nil, err
+	for _, file := range found.files {
+		if _, err := s.requireOwnerRight(ctx, file); err != nil {
+			return nil, err
+		}
 	}
-	return resource.OrphanedDisk(disk), nil
+
+	// The best copy goes last, so that a failure does not leave only worse ones.
+	for _, file := range slices.Backward(found.files) {
+		if err := s.hosts.DeleteOrphanedDisk(ctx, found.view.NodeByName(file.Node), file.Id); err != nil {
+			return nil, err
+		}
+	}
+	return found.public(), nil
 }
 
 // requireOwnerRight returns the project of the VM or the volume that has left a disk, or why the caller may not change that owner.
@@ -179,33 +191,74 @@ func withoutUnlocated(view *cluster.State, host *logv1.Node, disks []*logv1.Orph
 	})
 }
 
-// findOrphanedDisk returns an orphaned disk and its host. The copies of one volume have the same id, so the host is required.
+// findOrphanedDisk returns the file that a restore takes for an id, and its host.
 func (s diskService) findOrphanedDisk(ctx context.Context, id, node string) (*logv1.OrphanedDisk, *logv1.Node, error) {
-	const advice = "'blixard disk list --trash' and 'blixard disk list --orphaned' show each disk as HOST/ID"
-	if node == "" {
-		return nil, nil, apierr.Invalid("node", "the host of the disk is missing", advice)
-	}
-
-	view, err := s.store.State(ctx, backend.Stale)
+	found, err := s.findEntry(ctx, id, node)
 	if err != nil {
 		return nil, nil, err
 	}
-	host := view.NodeByName(node)
-	if host == nil {
-		return nil, nil, backend.NotFound(text.NodeNotFound, node)
+	file, err := found.source(found.unreachable)
+	if err != nil {
+		return nil, nil, err
+	}
+	return file, found.view.NodeByName(file.Node), nil
+}
+
+// foundEntry is an entry, the state that has its hosts, and the hosts that did not answer.
+type foundEntry struct {
+	*diskEntry
+	view        *cluster.State
+	unreachable []string
+}
+
+const listAdvice = "'blixard disk list --trash' and 'blixard disk list --orphaned' show the names, and with '-o wide' each copy as HOST/ID"
+
+// findEntry returns an entry, or one file as an entry of its own. The files of one volume can have the same id, so a file requires its host.
+func (s diskService) findEntry(ctx context.Context, id, node string) (foundEntry, error) {
+	view, err := s.store.State(ctx, backend.Stale)
+	if err != nil {
+		return foundEntry{}, err
 	}
 
-	disks, unreachable := s.listOrphanedDisks(ctx, view, slices.Values([]*logv1.Node{host}))
-	if len(unreachable) > 0 {
-		return nil, nil, apierr.FailedPrecondition(node+" did not respond", "'blixard node list' shows its state")
+	if strings.HasPrefix(id, entryPrefix) {
+		files, unreachable := s.listOrphanedDisks(ctx, view, view.Nodes)
+		for _, entry := range groupDisks(view, files) {
+			if entry.id == id {
+				return foundEntry{entry, view, unreachable}, nil
+			}
+		}
+		return foundEntry{}, errNoEntry(id, unreachable)
 	}
-	for _, disk := range disks {
-		if disk.Id == id {
-			return disk, host, nil
+
+	if node == "" {
+		return foundEntry{}, apierr.Invalid("node", "the host of the disk is missing", listAdvice)
+	}
+	host := view.NodeByName(node)
+	if host == nil {
+		return foundEntry{}, backend.NotFound(text.NodeNotFound, node)
+	}
+
+	files, unreachable := s.listOrphanedDisks(ctx, view, slices.Values([]*logv1.Node{host}))
+	if len(unreachable) > 0 {
+		return foundEntry{}, apierr.FailedPrecondition(node+" did not respond", "'blixard node list' shows its state")
+	}
+	for _, entry := range groupDisks(view, files) { // which marks an outdated file
+		for _, file := range entry.files {
+			if file.Id == id {
+				return foundEntry{diskEntry: &diskEntry{files: []*logv1.OrphanedDisk{file}}, view: view}, nil
+			}
 		}
 	}
-	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id",
-		fmt.Sprintf("%s has no orphaned or deleted disk with the id %q", node, id), advice)
+	return foundEntry{}, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id",
+		fmt.Sprintf("%s has no orphaned or deleted disk with the id %q", node, id), listAdvice)
+}
+
+func errNoEntry(id string, unreachable []string) error {
+	if len(unreachable) > 0 {
+		return apierr.FailedPrecondition(fmt.Sprintf("no responding host has %q, and %s did not respond", id, strings.Join(unreachable, ", ")),
+			"'blixard node list' shows the hosts")
+	}
+	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", fmt.Sprintf("no host has an orphaned or deleted disk with the id %q", id), listAdvice)
 }
 
 func (s diskService) AdoptOrphanedDisk(ctx context.Context, req *blixardv1.AdoptOrphanedDiskRequest) (*blixardv1.Volume, error) {

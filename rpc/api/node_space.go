@@ -34,11 +34,11 @@ var spaceKinds = []struct {
 	advice string
 }{
 	{blixardv1.SpaceKind_SPACE_KIND_IMAGES, "'blixard image prune -a' deletes the unused container images, and 'blixard image delete NAME' others"},
-	{blixardv1.SpaceKind_SPACE_KIND_VMS, "'blixard vm delete NAME' moves the disks of a VM to the trash"},
-	{blixardv1.SpaceKind_SPACE_KIND_VOLUMES, "'blixard volume prune -a' moves the unused ones to the trash"},
+	{blixardv1.SpaceKind_SPACE_KIND_VMS, "'blixard vm delete NAME' deletes the disks of a VM"},
+	{blixardv1.SpaceKind_SPACE_KIND_VOLUMES, "'blixard volume prune -a' deletes the unused ones"},
 	{blixardv1.SpaceKind_SPACE_KIND_SNAPSHOTS, "'blixard snapshot delete NAME'"},
-	{blixardv1.SpaceKind_SPACE_KIND_TRASH, "empties itself; 'blixard disk list --trash' and 'blixard disk purge HOST/ID' are faster"},
-	{blixardv1.SpaceKind_SPACE_KIND_ORPHANED_DISKS, "check 'blixard disk list --orphaned', and then 'blixard disk purge HOST/ID'"},
+	{blixardv1.SpaceKind_SPACE_KIND_TRASH, "empties itself; 'blixard disk list --trash' and 'blixard disk purge NAME' are faster"},
+	{blixardv1.SpaceKind_SPACE_KIND_ORPHANED_DISKS, "check 'blixard disk list --orphaned', and then 'blixard disk purge NAME'"},
 	{blixardv1.SpaceKind_SPACE_KIND_KERNELS, "the cluster keeps four, and older ones while a VM, a rollback or a snapshot needs them"},
 	{blixardv1.SpaceKind_SPACE_KIND_TEMPLATES, "a host keeps at most 16, and deletes each a week after its last use"},
 	{blixardv1.SpaceKind_SPACE_KIND_NIX_STORE, "run nix-collect-garbage on the node, which is safe at any time"},

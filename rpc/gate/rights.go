@@ -40,7 +40,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
 		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "GetIngress", "CheckFirewalls",
-		"ReadStatsHistory", "GetLock", "GetOrphanedDisk", "MeasureSpace", "GetCheckerImage",
+		"ReadStatsHistory", "GetLock", "GetOrphanedDisk", "ForecastTrash", "MeasureSpace", "GetCheckerImage",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {

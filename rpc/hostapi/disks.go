@@ -31,6 +31,8 @@ type Disks interface {
 	AdoptOrphanedDisk(ctx context.Context, id, volume string) error
 	// DeleteOrphanedDisk deletes the data of an orphaned disk.
 	DeleteOrphanedDisk(id string) error
+	// ForecastTrash returns the uids of the volumes that would be purged at once, if they got these desired states now.
+	ForecastTrash(volumes []*logv1.DesiredVolume) ([]string, error)
 }
 
 // diskStalled is how long the other node may take to send or receive one part of a disk.
@@ -248,4 +250,18 @@ func (c *Client) DeleteOrphanedDisk(ctx context.Context, host *logv1.Node, id st
 	}
 	_, err := c.service(host.Address, noObject).DeleteOrphanedDisk(ctx, &hostv1.DeleteOrphanedDiskRequest{Id: id})
 	return callError(host, err)
+}
+
+func (s service) ForecastTrash(_ context.Context, req *hostv1.ForecastTrashRequest) (*hostv1.ForecastTrashResponse, error) {
+	uids, err := s.host.Disks.ForecastTrash(req.Volumes)
+	return &hostv1.ForecastTrashResponse{PurgedUids: uids}, refusal(err)
+}
+
+// ForecastTrash returns the uids of the volumes that a host would purge at once, if they got these desired states now.
+func (c *Client) ForecastTrash(ctx context.Context, host *logv1.Node, volumes []*logv1.DesiredVolume) ([]string, error) {
+	if c.isSelf(host) {
+		return c.local.Disks.ForecastTrash(volumes)
+	}
+	resp, err := c.service(host.Address, noObject).ForecastTrash(ctx, &hostv1.ForecastTrashRequest{Volumes: volumes})
+	return resp.GetPurgedUids(), callError(host, err)
 }

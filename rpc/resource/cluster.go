@@ -203,6 +203,7 @@ func OrphanedDisk(d *logv1.OrphanedDisk) *blixardv1.OrphanedDisk {
 		OrphanTime: d.OrphanTime,
 		ExpireTime: d.ExpireTime,
 		Directory:  d.Directory,
+		Outdated:   d.Outdated,
 		UsedBytes:  d.SizeBytes,
 		Format:     blixardv1.VolumeFormat(d.Format),
 		SizeBytes:  d.SizeMib * mib,

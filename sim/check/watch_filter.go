@@ -108,7 +108,7 @@ func labelsOf(r listedRecord) map[string]string {
 	return labels
 }
 
-// isListedVolume reports whether lists and watches show a volume. They leave out own disks and staged volumes.
+// isListedVolume reports whether lists and watches show a volume. They leave out own disks, and volumes without a name.
 func isListedVolume(volume *logv1.ClusterVolume) bool {
-	return volume.Owner == "" && !volume.IsStaged()
+	return volume.Owner == "" && !volume.IsStaged() && !volume.IsReplaced()
 }

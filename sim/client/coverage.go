@@ -82,6 +82,8 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.ContainerStatus.change_time":    "as Failure.time",
 	"google.protobuf.Timestamp":                     "as Failure.time",
 	"blixard.log.v1.HostFacts.isolation":            "Apply only stores it",
+	"blixard.log.v1.HostFacts.purges":               "the simulator's hosts have no trash",
+	"blixard.log.v1.TrashPurge":                     "as HostFacts.purges",
 	"blixard.log.v1.Isolation":                      "as HostFacts.isolation",
 	"blixard.log.v1.Resources.growth_mib":           "the state fills it in, not a host",
 	"blixard.log.v1.CopyLabel.log":                  "replica.ForReport removes it",

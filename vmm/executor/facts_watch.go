@@ -20,6 +20,7 @@ const maxLinks = 64
 func (h *Host) watchFacts() {
 	h.runEvery(spaceCheckInterval, func() {
 		h.orphans.SweepTrash(h.hasShortage())
+		h.updateFacts(func(facts *logv1.HostFacts) { facts.Purges = h.orphans.Purges() })
 		h.updateFacts(h.measureShortage)
 		h.updateFacts(h.findLinks)
 	})

@@ -37,6 +37,11 @@ func (h *Host) archiver() storage.Archiver {
 // DeleteOrphan deletes an orphaned disk.
 func (h *Host) DeleteOrphan(id string) error { return h.orphans.Delete(id) }
 
+// ForecastTrash returns the uids of the volumes that would be purged at once, if they got these desired states now.
+func (h *Host) ForecastTrash(volumes []*logv1.DesiredVolume) ([]string, error) {
+	return h.orphans.ForecastTrash(volumes, h.hasShortage())
+}
+
 // AdoptOrphan turns an orphaned disk into a volume that the cluster has requested.
 func (h *Host) AdoptOrphan(ctx context.Context, id, volume string) error {
 	return h.orphans.Adopt(ctx, id, volume)

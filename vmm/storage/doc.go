@@ -4,6 +4,7 @@
 //	STATE/snapshots/<uid>/        memory and disks          [Snapshots]
 //	STATE/orphaned/<id>/          data that no VM uses      [Orphans]
 //	STATE/deleted/<id>/           the trash: see trash.go   [Orphans]
+//	STATE/purged.json             see trash_purge.go        [Orphans]
 //	STATE/saved/<uid>.tar         regions that a copy lost  [Orphans]
 //	STATE/reverts/<vm>/           an unsettled revert       [Volumes]
 //

@@ -251,7 +251,9 @@ func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
 		Path:       data,
 		SizeBytes:  uint64(max(orphan.Bytes, 0)),
 		Project:    orphan.Project,
-		Deleted:    orphan.Expiry != nil,
+	}
+	if orphan.Expiry != nil {
+		orphan.describeDeletion(disk)
 	}
 	if root == l.trashDir && orphan.Expiry != nil {
 		remaining := orphan.Expiry.Remaining
@@ -261,6 +263,7 @@ func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
 		disk.ExpireTime = timestamppb.New(time.Now().Add(remaining))
 	}
 	if CheckSize(data, orphan.FileBytes) != nil {
+		disk.Outdated = true
 		disk.Reason += "; " + ErrShrunk.Error()
 	}
 

@@ -38,10 +38,11 @@ func (s diskSpace) threshold() int64 { return min(s.size/20, 4<<30) }
 // enough is the free space at which a shortage ends.
 func (s diskSpace) enough() int64 { return s.threshold() * 3 / 2 }
 
-// CheckFreeSpace returns an error that wraps ErrSnapshotFull, unless dir's file system has need bytes free, plus 16 MiB.
-func CheckFreeSpace(dir string, need int64) error {
-	const margin = 16 << 20
+// margin is the space that a snapshot or a revert must leave free.
+const margin = 16 << 20
 
+// CheckFreeSpace returns an error that wraps ErrSnapshotFull, unless dir's file system has need bytes free, plus the margin.
+func CheckFreeSpace(dir string, need int64) error {
 	space, err := measureSpace(dir)
 	if err != nil {
 		return err
@@ -99,8 +100,7 @@ func (v *Volumes) checkSpace(bytes int64) error {
 		return nil
 	}
 
-	_, purgeableBytes := v.orphans.trash.purgeable()
-	free := space.free + purgeableBytes
+	free := space.free + sumBytes(inPurgeOrder(v.orphans.trash.all()))
 	if bytes <= free {
 		return nil
 	}

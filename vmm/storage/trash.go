@@ -8,8 +8,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
@@ -19,7 +22,7 @@ import (
 
 // The trash has the disks that this host was told to delete. Each is an orphaned disk with a period, in a directory of its own:
 //
-//	volumes/<uid> ──► deleted/<id> ──► (gone)    its period has ended, the host needs the space, or an admin has deleted it
+//	volumes/<uid> ──► deleted/<id> ──► (gone)    its period has ended, the host needs the space (trash_purge.go), or an admin has deleted it
 //	                       └─────────► orphaned/<id>    a restore has begun, so the disk must outlast a failure
 //
 // Invariant: only the disks in STATE/deleted are ever purged without a request.
@@ -37,28 +40,38 @@ const (
 // Expiry is the part of an Orphan that only a disk in the trash needs.
 type Expiry struct {
 	Cause logv1.DeletionCause `json:"cause"`
-	// Disposable is as in logv1.Deletion.
-	Disposable bool `json:"disposable,omitempty"`
+	// The next four are as in logv1.Deletion.
+	Disposable bool      `json:"disposable,omitempty"`
+	Outdated   bool      `json:"outdated,omitempty"`
+	Spare      bool      `json:"spare,omitempty"`
+	Time       time.Time `json:"time,omitzero"`
 	// Remaining is the rest of the period, from the moment at which the description was stored or loaded.
 	Remaining time.Duration `json:"remainingNs"`
 }
 
-// purgeOrder has the causes for which a disk may go early to free space, after the disposable disks, and the least
-// valuable first. All others are the cluster's inferences about persistent data that may exist nowhere else.
-var purgeOrder = []logv1.DeletionCause{
-	logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY,
-	logv1.DeletionCause_DELETION_CAUSE_REVERTED,
-	logv1.DeletionCause_DELETION_CAUSE_REQUESTED,
+// outdatedSuffix ends the reason of an outdated file. Release 0.1.0 has stored that fact only there.
+const outdatedSuffix = "; an old copy, which may be incomplete"
+
+// isOutdated reports whether a deleted disk may lack writes that its volume had.
+func (o Orphan) isOutdated() bool {
+	cause := o.Expiry.Cause
+	isSurplus := cause == logv1.DeletionCause_DELETION_CAUSE_VERIFIED_COPY || cause == logv1.DeletionCause_DELETION_CAUSE_UNVERIFIED_COPY
+	return isSurplus || o.Expiry.Outdated || strings.HasSuffix(o.Reason, outdatedSuffix)
 }
 
-func (e *Expiry) mayPurgeEarly() bool { return e.Disposable || slices.Contains(purgeOrder, e.Cause) }
-
-// purgeRank sorts the disks that may go early.
-func (e *Expiry) purgeRank() int {
-	if e.Disposable {
-		return 0
+// describeDeletion adds the facts about a deleted disk to its description for the cluster.
+func (o Orphan) describeDeletion(disk *logv1.OrphanedDisk) {
+	disk.Deleted = true
+	disk.Outdated = o.isOutdated()
+	disk.Spare = o.Expiry.Spare
+	if !o.Expiry.Time.IsZero() {
+		disk.OrphanTime = timestamppb.New(o.Expiry.Time)
 	}
-	return 1 + slices.Index(purgeOrder, e.Cause)
+
+	// Each revert replaces other data of the same volume, so its file is not a copy of what a deletion leaves.
+	if o.Expiry.Cause != logv1.DeletionCause_DELETION_CAUSE_REVERTED {
+		disk.VolumeUid = o.UID
+	}
 }
 
 var deletionReasons = map[logv1.DeletionCause]string{
@@ -73,12 +86,21 @@ var deletionReasons = map[logv1.DeletionCause]string{
 // deletedAs returns the description of a disk for the trash. deletion may be nil.
 func (o Orphan) deletedAs(deletion *logv1.Deletion) Orphan {
 	period := time.Duration(deletion.GetKeepMs()) * time.Millisecond
-	o.Expiry = &Expiry{Cause: deletion.GetCause(), Disposable: deletion.GetDisposable(), Remaining: cmp.Or(period, defaultPeriod)}
+	o.Expiry = &Expiry{
+		Cause:      deletion.GetCause(),
+		Disposable: deletion.GetDisposable(),
+		Outdated:   deletion.GetOutdated(),
+		Spare:      deletion.GetSpare(),
+		Remaining:  cmp.Or(period, defaultPeriod),
+	}
+	if deletion.GetTime() != nil {
+		o.Expiry.Time = deletion.Time.AsTime()
+	}
 	o.Project = deletion.GetProject()
 
 	o.Reason = cmp.Or(o.Reason, deletionReasons[deletion.GetCause()], "deleted by the cluster")
 	if deletion.GetOutdated() {
-		o.Reason += "; an old copy, which may be incomplete"
+		o.Reason += outdatedSuffix
 	}
 	return o
 }
@@ -106,6 +128,8 @@ func (l *Orphans) addToTrash(path string, orphan Orphan) error {
 	err := l.Add(path, orphan)
 	if isOutOfSpace(err) && orphan.Expiry.mayPurgeEarly() {
 		l.log.Warn("a deleted disk skips the trash, because the disk of the host is full", "vm", orphan.VM, "disk", orphan.Disk)
+		orphan.Bytes = hostfs.Usage(path)
+		l.recordPurge([]trashedDisk{{Orphan: orphan}})
 		return nil
 	}
 	return err
@@ -143,8 +167,9 @@ func (d trashedDisk) remaining() time.Duration { return d.Expiry.Remaining - tim
 
 // trashIndex has the disks whose periods run. No other lock is taken while its own is held.
 type trashIndex struct {
-	mu    sync.Mutex
-	disks map[string]trashedDisk
+	mu     sync.Mutex
+	disks  map[string]trashedDisk
+	purges []purgeRecord // the oldest first
 }
 
 func (t *trashIndex) put(id string, orphan Orphan) {
@@ -172,21 +197,6 @@ func (t *trashIndex) all() []trashedDisk {
 	return slices.Collect(maps.Values(t.disks))
 }
 
-// purgeable returns the disks that may go early, in the order in which they do, and their space.
-func (t *trashIndex) purgeable() (disks []trashedDisk, bytes int64) {
-	for _, disk := range t.all() {
-		if disk.Expiry.mayPurgeEarly() {
-			disks = append(disks, disk)
-			bytes += disk.Bytes
-		}
-	}
-
-	rank := func(d trashedDisk) int { return d.Expiry.purgeRank() }
-	end := func(d trashedDisk) time.Time { return d.storedAt.Add(d.Expiry.Remaining) }
-	slices.SortFunc(disks, func(a, b trashedDisk) int { return cmp.Or(rank(a)-rank(b), end(a).Compare(end(b))) })
-	return disks, bytes
-}
-
 // protectedBytes returns the space of the disks that keep their whole period.
 func (t *trashIndex) protectedBytes() (bytes int64) {
 	for _, disk := range t.all() {
@@ -199,6 +209,7 @@ func (t *trashIndex) protectedBytes() (bytes int64) {
 
 // loadTrash continues the periods of an earlier daemon. A disk with a damaged description has none, and is listed as orphaned.
 func (l *Orphans) loadTrash() error {
+	l.loadPurges()
 	entries, err := os.ReadDir(l.trashDir)
 	for _, entry := range entries {
 		if orphan := readOrphan(filepath.Join(l.trashDir, entry.Name())); orphan.Expiry != nil {
@@ -211,7 +222,7 @@ func (l *Orphans) loadTrash() error {
 // TrashDir returns the directory of the trash.
 func (l *Orphans) TrashDir() string { return l.trashDir }
 
-// SweepTrash deletes the disks whose period has ended, and then as many others as prevent a shortage, or end the one
+// SweepTrash deletes the disks whose period has ended, and then those that help against a shortage, such as the one
 // that the host reports. Call it every few seconds, and before a shortage is reported.
 func (l *Orphans) SweepTrash(hasShortage bool) {
 	for _, disk := range l.trash.all() {
@@ -238,44 +249,6 @@ func (l *Orphans) storeRemaining(disk trashedDisk) {
 	l.trash.put(disk.id, disk.Orphan)
 	dir := filepath.Join(l.trashDir, disk.id)
 	warnIfError(l.log, "failed to store the period of a disk in the trash", vmdir.WriteJSON(dir, orphanFile, disk.Orphan))
-}
-
-// MakeRoom purges disks that may go early, until bytes can be written without a shortage. It purges nothing for bytes
-// that would not fit anyway.
-func (l *Orphans) MakeRoom(bytes int64) { l.makeRoom(bytes, false) }
-
-func (l *Orphans) makeRoom(bytes int64, hasShortage bool) {
-	for _, disk := range l.trash.all() {
-		if disk.Bytes == unmeasured {
-			disk.Bytes = hostfs.Usage(filepath.Join(l.trashDir, disk.id, orphanData))
-			l.storeRemaining(disk)
-		}
-	}
-
-	disks, purgeableBytes := l.trash.purgeable()
-	if len(disks) == 0 {
-		return
-	}
-	space, err := measureSpace(l.trashDir)
-	if err != nil || bytes > space.free+purgeableBytes {
-		return
-	}
-
-	// A host can stay just above the threshold for years, and its users still need their trash.
-	if !hasShortage && space.free-bytes >= space.threshold() {
-		return
-	}
-
-	// The space is measured only once, because Btrfs and ZFS free that of a file some time after its deletion.
-	lacking := bytes + space.enough() - space.free
-	for _, disk := range disks {
-		if lacking <= 0 {
-			return
-		}
-		if l.purge(disk, "the host needs its space") {
-			lacking -= disk.Bytes
-		}
-	}
 }
 
 // purge deletes a disk if it is still in the trash, and reports whether that has succeeded.

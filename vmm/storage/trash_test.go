@@ -190,6 +190,76 @@ func TestShortagePurgesLeastValuableDisksFirst(t *testing.T) {
 	}
 }
 
+func TestPurgeTakesOnlyWhatHelps(t *testing.T) {
+	const mib, gib = 1 << 20, 1 << 30
+	disk := func(name string, bytes int64, deletion *logv1.Deletion) trashedDisk {
+		return trashedDisk{Orphan: Orphan{Disk: name, Bytes: bytes}.deletedAs(deletion)}
+	}
+	last := forADay(requested)
+	spare := &logv1.Deletion{Cause: requested, Spare: true} // with a longer period
+
+	// The shortage begins below 4 GiB, and ends at 6 GiB.
+	for _, c := range []struct {
+		rule        string
+		free, write int64
+		trash       []trashedDisk
+		want        string
+	}{
+		{rule: "the shortage would remain", free: 700 * mib, trash: []trashedDisk{disk("a", 2*mib, last), disk("b", gib, spare)}},
+		{rule: "a large disk is enough", free: 700 * mib, trash: []trashedDisk{disk("a", 2*mib, spare), disk("b", 9*gib, last)}, want: "b"},
+		{rule: "the marked copy goes last", free: 3 * gib, trash: []trashedDisk{disk("a", 4*gib, last), disk("b", 4*gib, spare)}, want: "b"},
+		{rule: "both are needed", free: 3 * gib, trash: []trashedDisk{disk("a", 2*gib, last), disk("b", 2*gib, spare)}, want: "ba"},
+		{rule: "no shortage begins", free: 4*gib - mib, trash: []trashedDisk{disk("a", 2*mib, last)}, want: "a"},
+		{rule: "the disk is about to fill", free: 100 * mib, trash: []trashedDisk{disk("a", gib, last)}, want: "a"},
+		{rule: "a snapshot fits only then", free: gib, write: 2 * gib, trash: []trashedDisk{disk("a", 2*gib, last)}, want: "a"},
+		{rule: "a snapshot fits anyway", free: 3 * gib, write: gib, trash: []trashedDisk{disk("a", gib, last)}},
+	} {
+		space := diskSpace{free: c.free, size: 100 * gib}
+		got := ""
+		for _, purged := range choosePurge(c.trash, space.free, space.purgeGoals(c.write, false)) {
+			got += purged.Disk
+		}
+		if got != c.want {
+			t.Errorf("%s: the host purges %q, want %q", c.rule, got, c.want)
+		}
+	}
+}
+
+func TestForecastPurgeIsReportedAfterARestart(t *testing.T) {
+	h, leaveFree := onSmallDisk(t)
+	h.createFilled("1-1")
+	desired := []*logv1.DesiredVolume{{Uid: "1-1", Deletion: forADay(requested)}}
+	if uids, err := h.orphans.ForecastTrash(desired, false); err != nil || len(uids) > 0 {
+		t.Errorf("a host with space would purge %q: %v", uids, err)
+	}
+
+	leaveFree(1 << 20)
+	if uids, err := h.orphans.ForecastTrash(desired, false); err != nil || len(uids) != 1 {
+		t.Errorf("a full host would purge %q: %v", uids, err)
+	}
+	h.delete("1-1", forADay(requested))
+	h.wantKept()
+
+	purges := newCopyHost(t, h.state).orphans.Purges()
+	if len(purges) != 1 || !slices.Equal(purges[0].Disks, []string{"v1-1"}) || purges[0].FreedMib != 4 {
+		t.Errorf("the host reports the purges %v", purges)
+	}
+}
+
+func TestOutdatedCopyInTheTrashOfTheFirstReleaseIsRecognized(t *testing.T) {
+	onFakeClock(t, func(h copyHost) {
+		h.createAndDelete("1-1", forADay(requested))
+		h.check(vmdir.WriteJSON(filepath.Dir(h.wantKept("v1-1")[0].Path), orphanFile, map[string]any{
+			"disk": "v1-1", "uid": "1-1", "reason": "deleted by a user; an old copy, which may be incomplete",
+			"expiry": map[string]any{"cause": 1, "remainingNs": day},
+		}))
+
+		if disk := newCopyHost(h.t, h.state).wantKept("v1-1")[0]; !disk.Outdated || disk.VolumeUid != "1-1" {
+			h.t.Errorf("the host lists %v", disk)
+		}
+	})
+}
+
 func TestTrashIsPurgedAboveTheThresholdOnlyToEndAShortage(t *testing.T) {
 	h, leaveFree := onSmallDisk(t)
 	h.createAndDelete("1-1", forADay(requested))

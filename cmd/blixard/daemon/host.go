@@ -228,6 +228,14 @@ func (l localHost) DeleteOrphanedDisk(id string) error {
 	return host.DeleteOrphan(id)
 }
 
+func (l localHost) ForecastTrash(volumes []*logv1.DesiredVolume) ([]string, error) {
+	host, err := l.executor()
+	if err != nil {
+		return nil, err
+	}
+	return host.ForecastTrash(volumes)
+}
+
 func (l localHost) Stats(context.Context) []*blixardv1.VMStats {
 	host, err := l.executor()
 	if err != nil {

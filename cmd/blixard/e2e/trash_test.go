@@ -16,14 +16,17 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// awaitInTrash returns the newest disk with a name in the trash, as HOST/ID.
+// awaitInTrash returns the name of the newest entry for a disk in the trash.
 func (c *Cluster) awaitInTrash(name string) (found string) {
 	c.t.Helper()
 	c.Eventually(time.Minute, name+" is in the trash", func() error {
 		list, err := c.Client().API.Disk.ListOrphanedDisks(testContext(c.t), &blixardv1.ListOrphanedDisksRequest{Trash: true})
 		for _, disk := range slices.Backward(list.GetDisks()) {
 			if disk.Disk == name {
-				found = disk.Node + "/" + disk.Id
+				found = disk.Id
+				if len(disk.Copies) == 0 { // as in release 0.1.0
+					found = disk.Node + "/" + disk.Id
+				}
 				return nil
 			}
 		}

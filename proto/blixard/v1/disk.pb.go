@@ -22,6 +22,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// TrashOutcome is whether the trash keeps deleted data.
+type TrashOutcome int32
+
+const (
+	// Not known, because a host that might keep the data does not respond, or no copy is in sync.
+	TrashOutcome_TRASH_OUTCOME_UNSPECIFIED TrashOutcome = 0
+	// A host has space to keep an in-sync copy.
+	TrashOutcome_TRASH_OUTCOME_KEPT TrashOutcome = 1
+	// Each responding host with an in-sync copy needs that space, and would purge the copy at once.
+	TrashOutcome_TRASH_OUTCOME_PURGED TrashOutcome = 2
+)
+
+// Enum value maps for TrashOutcome.
+var (
+	TrashOutcome_name = map[int32]string{
+		0: "TRASH_OUTCOME_UNSPECIFIED",
+		1: "TRASH_OUTCOME_KEPT",
+		2: "TRASH_OUTCOME_PURGED",
+	}
+	TrashOutcome_value = map[string]int32{
+		"TRASH_OUTCOME_UNSPECIFIED": 0,
+		"TRASH_OUTCOME_KEPT":        1,
+		"TRASH_OUTCOME_PURGED":      2,
+	}
+)
+
+func (x TrashOutcome) Enum() *TrashOutcome {
+	p := new(TrashOutcome)
+	*p = x
+	return p
+}
+
+func (x TrashOutcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TrashOutcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_disk_proto_enumTypes[0].Descriptor()
+}
+
+func (TrashOutcome) Type() protoreflect.EnumType {
+	return &file_blixard_v1_disk_proto_enumTypes[0]
+}
+
+func (x TrashOutcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TrashOutcome.Descriptor instead.
+func (TrashOutcome) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{0}
+}
+
 // DiskData is a part of the content of a disk or file. A header comes first, then chunks, and
 // an end last. Bytes that are in no chunk are zeros.
 type DiskData struct {
@@ -549,9 +602,9 @@ func (x *WriteVolumeOptions) GetProject() string {
 // OrphanedDisk is data that no VM uses: either nobody has deleted it, or it is in the trash.
 type OrphanedDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies the data on its host.
+	// Identifies the data on its host, or an entry with copies in the cluster.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The name of the host that has the data.
+	// The name of the host that has the data. With copies: that of the first one.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The VM that had the disk; empty: unknown.
 	Vm string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
@@ -574,7 +627,11 @@ type OrphanedDisk struct {
 	// Set for a disk in the trash: when its host deletes it, unless that host is off for a while or needs the space.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// The data is the directory of a flake or a program.
-	Directory     bool `protobuf:"varint,13,opt,name=directory,proto3" json:"directory,omitempty"`
+	Directory bool `protobuf:"varint,13,opt,name=directory,proto3" json:"directory,omitempty"`
+	// Set for an entry that stands for all copies of a volume. A restore takes the first, unless that is outdated.
+	Copies []*OrphanedCopy `protobuf:"bytes,14,rep,name=copies,proto3" json:"copies,omitempty"`
+	// The data may lack writes that their volume had. With copies: that holds for each, so a restore must name one.
+	Outdated      bool `protobuf:"varint,15,opt,name=outdated,proto3" json:"outdated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -700,6 +757,264 @@ func (x *OrphanedDisk) GetDirectory() bool {
 	return false
 }
 
+func (x *OrphanedDisk) GetCopies() []*OrphanedCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+func (x *OrphanedDisk) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
+}
+
+// OrphanedCopy is one file of a deleted or orphaned volume. Its id and node name it in each request for an OrphanedDisk.
+type OrphanedCopy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the file on its host.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The name of the host that has the file.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// The file may lack writes that its volume had.
+	Outdated bool `protobuf:"varint,3,opt,name=outdated,proto3" json:"outdated,omitempty"`
+	// Where the file is on its host.
+	Path          string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OrphanedCopy) Reset() {
+	*x = OrphanedCopy{}
+	mi := &file_blixard_v1_disk_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OrphanedCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OrphanedCopy) ProtoMessage() {}
+
+func (x *OrphanedCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_disk_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OrphanedCopy.ProtoReflect.Descriptor instead.
+func (*OrphanedCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *OrphanedCopy) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *OrphanedCopy) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *OrphanedCopy) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
+}
+
+func (x *OrphanedCopy) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+type ForecastTrashRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of volumes that would be deleted, or VM/DISK. Unknown names are ignored.
+	Volumes []string `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The names of VMs that would be deleted with their disks.
+	Vms []string `protobuf:"bytes,2,rep,name=vms,proto3" json:"vms,omitempty"`
+	// As DeleteVMRequest.delete_volumes, for all those VMs.
+	DeleteVolumes bool `protobuf:"varint,3,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForecastTrashRequest) Reset() {
+	*x = ForecastTrashRequest{}
+	mi := &file_blixard_v1_disk_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForecastTrashRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForecastTrashRequest) ProtoMessage() {}
+
+func (x *ForecastTrashRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_disk_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForecastTrashRequest.ProtoReflect.Descriptor instead.
+func (*ForecastTrashRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ForecastTrashRequest) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ForecastTrashRequest) GetVms() []string {
+	if x != nil {
+		return x.Vms
+	}
+	return nil
+}
+
+func (x *ForecastTrashRequest) GetDeleteVolumes() bool {
+	if x != nil {
+		return x.DeleteVolumes
+	}
+	return false
+}
+
+type ForecastTrashResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each volume or disk that has persistent data.
+	Disks         []*TrashForecast `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForecastTrashResponse) Reset() {
+	*x = ForecastTrashResponse{}
+	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForecastTrashResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForecastTrashResponse) ProtoMessage() {}
+
+func (x *ForecastTrashResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForecastTrashResponse.ProtoReflect.Descriptor instead.
+func (*ForecastTrashResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ForecastTrashResponse) GetDisks() []*TrashForecast {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+// TrashForecast is what would become of one volume or disk after its deletion.
+type TrashForecast struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the volume, or VM/DISK.
+	Disk    string       `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
+	Outcome TrashOutcome `protobuf:"varint,2,opt,name=outcome,proto3,enum=blixard.v1.TrashOutcome" json:"outcome,omitempty"`
+	// The names of the hosts that have an in-sync copy.
+	Nodes         []string `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrashForecast) Reset() {
+	*x = TrashForecast{}
+	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrashForecast) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrashForecast) ProtoMessage() {}
+
+func (x *TrashForecast) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrashForecast.ProtoReflect.Descriptor instead.
+func (*TrashForecast) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *TrashForecast) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *TrashForecast) GetOutcome() TrashOutcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return TrashOutcome_TRASH_OUTCOME_UNSPECIFIED
+}
+
+func (x *TrashForecast) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 type ListOrphanedDisksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// List the deleted disks that hosts still keep, instead of those that nobody has deleted.
@@ -710,7 +1025,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[9]
+	mi := &file_blixard_v1_disk_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -722,7 +1037,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[9]
+	mi := &file_blixard_v1_disk_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -735,7 +1050,7 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListOrphanedDisksRequest) GetTrash() bool {
@@ -756,7 +1071,7 @@ type ListOrphanedDisksResponse struct {
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[10]
+	mi := &file_blixard_v1_disk_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -768,7 +1083,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[10]
+	mi := &file_blixard_v1_disk_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -781,7 +1096,7 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListOrphanedDisksResponse) GetDisks() []*OrphanedDisk {
@@ -810,7 +1125,7 @@ type GetOrphanedDiskRequest struct {
 
 func (x *GetOrphanedDiskRequest) Reset() {
 	*x = GetOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	mi := &file_blixard_v1_disk_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +1137,7 @@ func (x *GetOrphanedDiskRequest) String() string {
 func (*GetOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *GetOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[11]
+	mi := &file_blixard_v1_disk_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +1150,7 @@ func (x *GetOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*GetOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetOrphanedDiskRequest) GetId() string {
@@ -859,7 +1174,7 @@ type AdoptOrphanedDiskRequest struct {
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The name of the new volume.
 	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	// OrphanedDisk.node. Required, because the copies of one volume have the same id.
+	// OrphanedDisk.node. Required except for an entry with copies, because the copies of one volume can have the same id.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	// The project of the new volume (default: that of the disk's VM or volume, if that still exists).
 	Project       string `protobuf:"bytes,807,opt,name=project,proto3" json:"project,omitempty"`
@@ -869,7 +1184,7 @@ type AdoptOrphanedDiskRequest struct {
 
 func (x *AdoptOrphanedDiskRequest) Reset() {
 	*x = AdoptOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	mi := &file_blixard_v1_disk_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +1196,7 @@ func (x *AdoptOrphanedDiskRequest) String() string {
 func (*AdoptOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[12]
+	mi := &file_blixard_v1_disk_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +1209,7 @@ func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AdoptOrphanedDiskRequest) GetRequestId() string {
@@ -936,7 +1251,7 @@ type DeleteOrphanedDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// OrphanedDisk.id
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// OrphanedDisk.node. Required, because the copies of one volume have the same id.
+	// OrphanedDisk.node. Required except for an entry with copies, because the copies of one volume can have the same id.
 	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -944,7 +1259,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_v1_disk_proto_msgTypes[13]
+	mi := &file_blixard_v1_disk_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +1271,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_disk_proto_msgTypes[13]
+	mi := &file_blixard_v1_disk_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +1284,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_disk_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -1026,7 +1341,7 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
 	"\avm_spec\x18\x04 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\x12\x18\n" +
 	"\asession\x18\x05 \x01(\x04R\asession\x12\x19\n" +
-	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xa1\x03\n" +
+	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"\xef\x03\n" +
 	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -1045,7 +1360,24 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\x04path\x18\v \x01(\tR\x04path\x12;\n" +
 	"\vexpire_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"expireTime\x12\x1c\n" +
-	"\tdirectory\x18\r \x01(\bR\tdirectory\"0\n" +
+	"\tdirectory\x18\r \x01(\bR\tdirectory\x120\n" +
+	"\x06copies\x18\x0e \x03(\v2\x18.blixard.v1.OrphanedCopyR\x06copies\x12\x1a\n" +
+	"\boutdated\x18\x0f \x01(\bR\boutdated\"b\n" +
+	"\fOrphanedCopy\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1a\n" +
+	"\boutdated\x18\x03 \x01(\bR\boutdated\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\"i\n" +
+	"\x14ForecastTrashRequest\x12\x18\n" +
+	"\avolumes\x18\x01 \x03(\tR\avolumes\x12\x10\n" +
+	"\x03vms\x18\x02 \x03(\tR\x03vms\x12%\n" +
+	"\x0edelete_volumes\x18\x03 \x01(\bR\rdeleteVolumes\"H\n" +
+	"\x15ForecastTrashResponse\x12/\n" +
+	"\x05disks\x18\x01 \x03(\v2\x19.blixard.v1.TrashForecastR\x05disks\"m\n" +
+	"\rTrashForecast\x12\x12\n" +
+	"\x04disk\x18\x01 \x01(\tR\x04disk\x122\n" +
+	"\aoutcome\x18\x02 \x01(\x0e2\x18.blixard.v1.TrashOutcomeR\aoutcome\x12\x14\n" +
+	"\x05nodes\x18\x03 \x03(\tR\x05nodes\"0\n" +
 	"\x18ListOrphanedDisksRequest\x12\x14\n" +
 	"\x05trash\x18\x01 \x01(\bR\x05trash\"x\n" +
 	"\x19ListOrphanedDisksResponse\x12.\n" +
@@ -1063,14 +1395,19 @@ const file_blixard_v1_disk_proto_rawDesc = "" +
 	"\aproject\x18\xa7\x06 \x01(\tR\aproject\"?\n" +
 	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node2\xfe\x03\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node*_\n" +
+	"\fTrashOutcome\x12\x1d\n" +
+	"\x19TRASH_OUTCOME_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12TRASH_OUTCOME_KEPT\x10\x01\x12\x18\n" +
+	"\x14TRASH_OUTCOME_PURGED\x10\x022\xd9\x04\n" +
 	"\vDiskService\x12G\n" +
 	"\bReadDisk\x12\x1b.blixard.v1.ReadDiskRequest\x1a\x1c.blixard.v1.ReadDiskResponse0\x01\x12C\n" +
 	"\vWriteVolume\x12\x1e.blixard.v1.WriteVolumeRequest\x1a\x12.blixard.v1.Volume(\x01\x12e\n" +
 	"\x11ListOrphanedDisks\x12$.blixard.v1.ListOrphanedDisksRequest\x1a%.blixard.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12T\n" +
 	"\x0fGetOrphanedDisk\x12\".blixard.v1.GetOrphanedDiskRequest\x1a\x18.blixard.v1.OrphanedDisk\"\x03\x90\x02\x01\x12M\n" +
 	"\x11AdoptOrphanedDisk\x12$.blixard.v1.AdoptOrphanedDiskRequest\x1a\x12.blixard.v1.Volume\x12U\n" +
-	"\x12DeleteOrphanedDisk\x12%.blixard.v1.DeleteOrphanedDiskRequest\x1a\x18.blixard.v1.OrphanedDiskB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x12DeleteOrphanedDisk\x12%.blixard.v1.DeleteOrphanedDiskRequest\x1a\x18.blixard.v1.OrphanedDisk\x12Y\n" +
+	"\rForecastTrash\x12 .blixard.v1.ForecastTrashRequest\x1a!.blixard.v1.ForecastTrashResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_disk_proto_rawDescOnce sync.Once
@@ -1084,57 +1421,68 @@ func file_blixard_v1_disk_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_disk_proto_rawDescData
 }
 
-var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_blixard_v1_disk_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_blixard_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_blixard_v1_disk_proto_goTypes = []any{
-	(*DiskData)(nil),                  // 0: blixard.v1.DiskData
-	(*DiskHeader)(nil),                // 1: blixard.v1.DiskHeader
-	(*DiskChunk)(nil),                 // 2: blixard.v1.DiskChunk
-	(*DiskEnd)(nil),                   // 3: blixard.v1.DiskEnd
-	(*ReadDiskRequest)(nil),           // 4: blixard.v1.ReadDiskRequest
-	(*ReadDiskResponse)(nil),          // 5: blixard.v1.ReadDiskResponse
-	(*WriteVolumeRequest)(nil),        // 6: blixard.v1.WriteVolumeRequest
-	(*WriteVolumeOptions)(nil),        // 7: blixard.v1.WriteVolumeOptions
-	(*OrphanedDisk)(nil),              // 8: blixard.v1.OrphanedDisk
-	(*ListOrphanedDisksRequest)(nil),  // 9: blixard.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil), // 10: blixard.v1.ListOrphanedDisksResponse
-	(*GetOrphanedDiskRequest)(nil),    // 11: blixard.v1.GetOrphanedDiskRequest
-	(*AdoptOrphanedDiskRequest)(nil),  // 12: blixard.v1.AdoptOrphanedDiskRequest
-	(*DeleteOrphanedDiskRequest)(nil), // 13: blixard.v1.DeleteOrphanedDiskRequest
-	(VolumeFormat)(0),                 // 14: blixard.v1.VolumeFormat
-	(*VMSpec)(nil),                    // 15: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil),     // 16: google.protobuf.Timestamp
-	(*Volume)(nil),                    // 17: blixard.v1.Volume
+	(TrashOutcome)(0),                 // 0: blixard.v1.TrashOutcome
+	(*DiskData)(nil),                  // 1: blixard.v1.DiskData
+	(*DiskHeader)(nil),                // 2: blixard.v1.DiskHeader
+	(*DiskChunk)(nil),                 // 3: blixard.v1.DiskChunk
+	(*DiskEnd)(nil),                   // 4: blixard.v1.DiskEnd
+	(*ReadDiskRequest)(nil),           // 5: blixard.v1.ReadDiskRequest
+	(*ReadDiskResponse)(nil),          // 6: blixard.v1.ReadDiskResponse
+	(*WriteVolumeRequest)(nil),        // 7: blixard.v1.WriteVolumeRequest
+	(*WriteVolumeOptions)(nil),        // 8: blixard.v1.WriteVolumeOptions
+	(*OrphanedDisk)(nil),              // 9: blixard.v1.OrphanedDisk
+	(*OrphanedCopy)(nil),              // 10: blixard.v1.OrphanedCopy
+	(*ForecastTrashRequest)(nil),      // 11: blixard.v1.ForecastTrashRequest
+	(*ForecastTrashResponse)(nil),     // 12: blixard.v1.ForecastTrashResponse
+	(*TrashForecast)(nil),             // 13: blixard.v1.TrashForecast
+	(*ListOrphanedDisksRequest)(nil),  // 14: blixard.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil), // 15: blixard.v1.ListOrphanedDisksResponse
+	(*GetOrphanedDiskRequest)(nil),    // 16: blixard.v1.GetOrphanedDiskRequest
+	(*AdoptOrphanedDiskRequest)(nil),  // 17: blixard.v1.AdoptOrphanedDiskRequest
+	(*DeleteOrphanedDiskRequest)(nil), // 18: blixard.v1.DeleteOrphanedDiskRequest
+	(VolumeFormat)(0),                 // 19: blixard.v1.VolumeFormat
+	(*VMSpec)(nil),                    // 20: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil),     // 21: google.protobuf.Timestamp
+	(*Volume)(nil),                    // 22: blixard.v1.Volume
 }
 var file_blixard_v1_disk_proto_depIdxs = []int32{
-	1,  // 0: blixard.v1.DiskData.header:type_name -> blixard.v1.DiskHeader
-	2,  // 1: blixard.v1.DiskData.chunk:type_name -> blixard.v1.DiskChunk
-	3,  // 2: blixard.v1.DiskData.end:type_name -> blixard.v1.DiskEnd
-	14, // 3: blixard.v1.DiskHeader.format:type_name -> blixard.v1.VolumeFormat
-	0,  // 4: blixard.v1.ReadDiskResponse.data:type_name -> blixard.v1.DiskData
-	7,  // 5: blixard.v1.WriteVolumeRequest.options:type_name -> blixard.v1.WriteVolumeOptions
-	0,  // 6: blixard.v1.WriteVolumeRequest.data:type_name -> blixard.v1.DiskData
-	15, // 7: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
-	16, // 8: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
-	14, // 9: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
-	16, // 10: blixard.v1.OrphanedDisk.expire_time:type_name -> google.protobuf.Timestamp
-	8,  // 11: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
-	4,  // 12: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
-	6,  // 13: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
-	9,  // 14: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
-	11, // 15: blixard.v1.DiskService.GetOrphanedDisk:input_type -> blixard.v1.GetOrphanedDiskRequest
-	12, // 16: blixard.v1.DiskService.AdoptOrphanedDisk:input_type -> blixard.v1.AdoptOrphanedDiskRequest
-	13, // 17: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
-	5,  // 18: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
-	17, // 19: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
-	10, // 20: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
-	8,  // 21: blixard.v1.DiskService.GetOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
-	17, // 22: blixard.v1.DiskService.AdoptOrphanedDisk:output_type -> blixard.v1.Volume
-	8,  // 23: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
-	18, // [18:24] is the sub-list for method output_type
-	12, // [12:18] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	2,  // 0: blixard.v1.DiskData.header:type_name -> blixard.v1.DiskHeader
+	3,  // 1: blixard.v1.DiskData.chunk:type_name -> blixard.v1.DiskChunk
+	4,  // 2: blixard.v1.DiskData.end:type_name -> blixard.v1.DiskEnd
+	19, // 3: blixard.v1.DiskHeader.format:type_name -> blixard.v1.VolumeFormat
+	1,  // 4: blixard.v1.ReadDiskResponse.data:type_name -> blixard.v1.DiskData
+	8,  // 5: blixard.v1.WriteVolumeRequest.options:type_name -> blixard.v1.WriteVolumeOptions
+	1,  // 6: blixard.v1.WriteVolumeRequest.data:type_name -> blixard.v1.DiskData
+	20, // 7: blixard.v1.WriteVolumeOptions.vm_spec:type_name -> blixard.v1.VMSpec
+	21, // 8: blixard.v1.OrphanedDisk.orphan_time:type_name -> google.protobuf.Timestamp
+	19, // 9: blixard.v1.OrphanedDisk.format:type_name -> blixard.v1.VolumeFormat
+	21, // 10: blixard.v1.OrphanedDisk.expire_time:type_name -> google.protobuf.Timestamp
+	10, // 11: blixard.v1.OrphanedDisk.copies:type_name -> blixard.v1.OrphanedCopy
+	13, // 12: blixard.v1.ForecastTrashResponse.disks:type_name -> blixard.v1.TrashForecast
+	0,  // 13: blixard.v1.TrashForecast.outcome:type_name -> blixard.v1.TrashOutcome
+	9,  // 14: blixard.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.v1.OrphanedDisk
+	5,  // 15: blixard.v1.DiskService.ReadDisk:input_type -> blixard.v1.ReadDiskRequest
+	7,  // 16: blixard.v1.DiskService.WriteVolume:input_type -> blixard.v1.WriteVolumeRequest
+	14, // 17: blixard.v1.DiskService.ListOrphanedDisks:input_type -> blixard.v1.ListOrphanedDisksRequest
+	16, // 18: blixard.v1.DiskService.GetOrphanedDisk:input_type -> blixard.v1.GetOrphanedDiskRequest
+	17, // 19: blixard.v1.DiskService.AdoptOrphanedDisk:input_type -> blixard.v1.AdoptOrphanedDiskRequest
+	18, // 20: blixard.v1.DiskService.DeleteOrphanedDisk:input_type -> blixard.v1.DeleteOrphanedDiskRequest
+	11, // 21: blixard.v1.DiskService.ForecastTrash:input_type -> blixard.v1.ForecastTrashRequest
+	6,  // 22: blixard.v1.DiskService.ReadDisk:output_type -> blixard.v1.ReadDiskResponse
+	22, // 23: blixard.v1.DiskService.WriteVolume:output_type -> blixard.v1.Volume
+	15, // 24: blixard.v1.DiskService.ListOrphanedDisks:output_type -> blixard.v1.ListOrphanedDisksResponse
+	9,  // 25: blixard.v1.DiskService.GetOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
+	22, // 26: blixard.v1.DiskService.AdoptOrphanedDisk:output_type -> blixard.v1.Volume
+	9,  // 27: blixard.v1.DiskService.DeleteOrphanedDisk:output_type -> blixard.v1.OrphanedDisk
+	12, // 28: blixard.v1.DiskService.ForecastTrash:output_type -> blixard.v1.ForecastTrashResponse
+	22, // [22:29] is the sub-list for method output_type
+	15, // [15:22] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_disk_proto_init() }
@@ -1154,13 +1502,14 @@ func file_blixard_v1_disk_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_disk_proto_rawDesc), len(file_blixard_v1_disk_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   14,
+			NumEnums:      1,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_blixard_v1_disk_proto_goTypes,
 		DependencyIndexes: file_blixard_v1_disk_proto_depIdxs,
+		EnumInfos:         file_blixard_v1_disk_proto_enumTypes,
 		MessageInfos:      file_blixard_v1_disk_proto_msgTypes,
 	}.Build()
 	File_blixard_v1_disk_proto = out.File

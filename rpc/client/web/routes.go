@@ -33,6 +33,7 @@ func clusterRoutes(c *client.Client) []route {
 		unary(v1.ClusterServiceGetClusterProcedure, api.Cluster.GetCluster),
 		unary(v1.DiskServiceListOrphanedDisksProcedure, api.Disk.ListOrphanedDisks),
 		unary(v1.DiskServiceDeleteOrphanedDiskProcedure, api.Disk.DeleteOrphanedDisk),
+		unary(v1.DiskServiceForecastTrashProcedure, api.Disk.ForecastTrash),
 		unary(v1.EventServiceListEventsProcedure, api.Event.ListEvents),
 		unary(v1.GuestServiceWriteVMConsoleProcedure, api.Guest.WriteVMConsole),
 		unary(v1.ImageServiceListImagesProcedure, api.Image.ListImages),

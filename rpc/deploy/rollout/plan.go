@@ -123,22 +123,25 @@ func (p *Plan) HasChanges() bool {
 	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Deletes() || c.Amends() })
 }
 
-// MovesDataToTrash reports whether a rollout moves a volume or a persistent disk to the trash.
-func (p *Plan) MovesDataToTrash() bool {
-	if p.Options.Purge {
-		return false
+// TrashForecast returns the request that asks whether the trash can keep the data that a rollout deletes. It is empty
+// if the rollout deletes none, or purges them.
+func (p *Plan) TrashForecast() *blixardv1.ForecastTrashRequest {
+	forecast := &blixardv1.ForecastTrashRequest{}
+	if p.Options.Purge || p.OnlyMovesVolumes() {
+		return forecast
 	}
 
 	for _, req := range p.Cleanup {
-		if _, ok := req.(*blixardv1.DeleteVolumeRequest); ok {
-			return true
+		if deletion, ok := req.(*blixardv1.DeleteVolumeRequest); ok {
+			forecast.Volumes = append(forecast.Volumes, deletion.Name)
 		}
 	}
-	return slices.ContainsFunc(p.Changes(), func(c *Change) bool {
-		deletesDisks := c.Deletes() && !p.keepsDisks(c)
-		skipsTrash := c.Spec.GetDeleteAfterEnd() // the layer of 'compose run --rm'
-		return deletesDisks && !skipsTrash && hasPersistentDisk(c.Before)
-	})
+	for _, c := range p.Changes() {
+		if c.Deletes() && !p.keepsDisks(c) && hasPersistentDisk(c.Before) {
+			forecast.Vms = append(forecast.Vms, c.Name)
+		}
+	}
+	return forecast
 }
 
 // Services returns the group of each service, whether or not it is in a pod.

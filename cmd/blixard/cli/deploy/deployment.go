@@ -162,6 +162,7 @@ func (d *deployment) propose(confirmed *blixardv1.DeployPlan) (proposal, error) 
 // describe returns a plan with a description that also has the notes and warnings of its source.
 func (d *deployment) describe(plan *rollout.Plan) proposal {
 	description := deploy.Describe(plan)
+	warnOfFullTrash(d.cli, plan, description)
 	if files := d.src.files; files != nil {
 		description.Paths = files.Paths
 		description.Notes = append(description.Notes, files.Notes...)

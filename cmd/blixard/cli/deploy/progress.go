@@ -57,12 +57,11 @@ func execute(ctx context.Context, cli *cmdclient.Client, lock uint64, plan *roll
 		}
 	}
 
+	forecast, _ := cli.ForecastTrash(plan.TrashForecast()) // without a forecast, the deploy promises nothing
 	err := deploy.Execute(ctx, cli.Client, lock, run, observer)
 	observer.line.Clear()
 	if err == nil {
-		if plan.MovesDataToTrash() && !plan.OnlyMovesVolumes() {
-			cli.MentionTrash()
-		}
+		cli.MentionTrash(forecast)
 		return nil
 	}
 

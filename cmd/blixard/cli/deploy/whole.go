@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -86,10 +87,20 @@ func sourceWithName(name string) *source { return &source{project: &rollout.Proj
 // describeWhole describes the plan of a deletion or a rollback, for which the contents of the source don't matter.
 func describeWhole(cli *cmdclient.Client, plan *rollout.Plan) proposal {
 	description := deploy.Describe(plan)
+	warnOfFullTrash(cli, plan, description)
 	if !cli.NoLocalFiles {
 		warnOfDocker(cli.Context(), plan, description)
 	}
 	return proposal{plan, description}
+}
+
+// warnOfFullTrash adds a warning for each disk that the plan deletes, and that the trash can't keep. A warning requires a confirmation.
+func warnOfFullTrash(cli *cmdclient.Client, plan *rollout.Plan, description *blixardv1.DeployPlan) {
+	forecast, err := cli.ForecastTrash(plan.TrashForecast())
+	if err != nil {
+		description.Warnings = append(description.Warnings, "Whether the trash can keep the deleted data is unknown: "+failure.AsFailure(err).What+".")
+	}
+	description.Warnings = append(description.Warnings, forecast.Warnings()...)
 }
 
 // offer prints the plan of a deletion or a rollback, and has the user confirm its changes.

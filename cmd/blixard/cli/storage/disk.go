@@ -100,9 +100,28 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 }
 
 func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
-	table := output.Table{Head: []string{"NAME", "VM", "VOLUME OR DISK", "SPACE", "AGE", "KEPT UNTIL", "REASON"}, Wide: []string{"VM UID", "PATH"}}
+	table := output.Table{
+		Head: []string{"NAME", "VM", "VOLUME OR DISK", "SPACE", "AGE", "KEPT UNTIL", "COPIES ON", "REASON"},
+		Wide: []string{"VM UID", "PATH", "COPIES"},
+	}
 	for _, disk := range list {
-		name := disk.GetNode() + "/" + disk.GetId()
+		name, copies := disk.GetId(), disk.GetCopies()
+		if len(copies) == 0 {
+			name = disk.GetNode() + "/" + disk.GetId()
+			copies = []*blixardv1.OrphanedCopy{{Id: disk.GetId(), Node: disk.GetNode(), Outdated: disk.GetOutdated(), Path: disk.GetPath()}}
+		}
+
+		var hosts, paths, names []string
+		for _, file := range copies {
+			host := file.Node
+			if file.Outdated {
+				host += " (outdated)"
+			}
+			hosts = append(hosts, host)
+			paths = append(paths, file.Path)
+			names = append(names, file.Node+"/"+file.Id)
+		}
+
 		keptUntil := "-"
 		if disk.GetExpireTime() != nil {
 			keptUntil = output.Date(disk.ExpireTime)
@@ -114,15 +133,17 @@ func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
 			output.Bytes(disk.GetUsedBytes()),
 			output.Age(disk.GetOrphanTime()),
 			keptUntil,
+			strings.Join(hosts, ", "),
 			disk.GetReason(),
 			disk.GetVmUid(),
-			disk.GetPath(),
+			strings.Join(paths, " "),
+			strings.Join(names, " "),
 		)
 	}
 	return table
 }
 
-// splitOrphanedDisk divides HOST/ID. The server refuses a name without a host.
+// splitOrphanedDisk divides HOST/ID. The name of an entry with copies has no host.
 func splitOrphanedDisk(name string) (node, id string) {
 	if node, id, ok := strings.Cut(name, "/"); ok {
 		return node, id
@@ -131,19 +152,21 @@ func splitOrphanedDisk(name string) (node, id string) {
 }
 
 type diskRestoreCmd struct {
-	Name    string `arg:"" help:"The disk as HOST/ID, which 'disk list --trash' or 'disk list --orphaned' shows."`
+	Name    string `arg:"" help:"A name from 'disk list --trash' or 'disk list --orphaned', or one copy as HOST/ID."`
 	Target  string `arg:"" optional:"" help:"New or existing volume, or VM/DISK (default: what the disk was)."`
 	Project string `placeholder:"NAME" help:"Project of a new volume (default: that of the disk's VM or volume)."`
 }
 
 // Help returns the details for --help.
 func (*diskRestoreCmd) Help() string {
-	return `A new volume gets the disk at once, on the host that has it. For an existing volume or a disk of a VM, the command asks first. It then copies the data, restarts the VMs that use them, and keeps the source and the replaced data as orphaned disks.
+	return `The command takes a copy that was in sync. Any other copy must be named as HOST/ID, which 'disk list -o wide' shows.
+
+A new volume gets the disk at once, on the host that has it. For an existing volume or a disk of a VM, the command asks first. It then copies the data, restarts the VMs that use them, and keeps the source and the replaced data as orphaned disks.
 
 Examples:
-  blixard disk restore n1/3f0c9a11be
-  blixard disk restore n1/3f0c9a11be old-data    # beside the original, to look inside
-  blixard disk restore n1/3f0c9a11be db/var.img  # into the VM db`
+  blixard disk restore disk-3f0c9a11be
+  blixard disk restore disk-3f0c9a11be old-data    # beside the original, to look inside
+  blixard disk restore disk-3f0c9a11be db/var.img  # into the VM db`
 }
 
 func (c *diskRestoreCmd) Run(cli *cmdclient.Client) error {
@@ -156,6 +179,10 @@ func (c *diskRestoreCmd) Run(cli *cmdclient.Client) error {
 	target := cmp.Or(c.Target, path.Join(disk.Vm, disk.Disk))
 	if target == "" {
 		return failure.Usagef("the earlier name of %s is unknown: add the name of a volume", c.Name)
+	}
+
+	if disk.Outdated {
+		fmt.Fprintln(cli.Err, output.OneLine("Warning: "+c.Name+" may lack the newest writes to the disk."))
 	}
 
 	var present interface{ GetProject() string }
@@ -195,7 +222,7 @@ func (c *diskRestoreCmd) restoreAsNewVolume(cli *cmdclient.Client, disk *blixard
 }
 
 type diskPurgeCmd struct {
-	Names []string `arg:"" name:"name" help:"The disks as HOST/ID, which 'disk list --trash' or 'disk list --orphaned' shows."`
+	Names []string `arg:"" name:"name" help:"Names from 'disk list --trash' or 'disk list --orphaned', or single copies as HOST/ID."`
 }
 
 func (c *diskPurgeCmd) Run(cli *cmdclient.Client) error {

@@ -122,7 +122,7 @@ func (c *volumePruneCmd) Run(cli *cmdclient.Client) error {
 		uids[volume.Name] = volume.Uid
 	}
 	deletion := volumeDeleteCmd{Names: cmdclient.Names(unused), Force: true, PurgeFlag: c.PurgeFlag}
-	return deletion.deleteVolumes(cli, uids)
+	return deletion.deleteVolumes(cli, "", uids)
 }
 
 // keeps reports whether a volume is left alone, whatever the filters are.

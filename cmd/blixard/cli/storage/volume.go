@@ -36,7 +36,7 @@ type VolumeCmd struct {
 	Check   volumeCheckCmd   `cmd:"" group:"After damage or a loss:" help:"Check or repair the ext4 file system of a volume, or of a disk of a VM."`
 	Verify  volumeVerifyCmd  `cmd:"" group:"After damage or a loss:" help:"Compare the copies of a volume. Fails if they differ."`
 	Repair  volumeRepairCmd  `cmd:"" group:"After damage or a loss:" help:"Keep the version of one host where the copies of a volume differ."`
-	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses. 'blixard disk restore' brings one back from the trash."`
+	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses. 'blixard disk restore' brings back one that the trash has kept."`
 	Prune   volumePruneCmd   `cmd:"" docker:"" help:"Delete the unnamed volumes that no VM uses."`
 	Rm      volumeDeleteCmd  `cmd:"" hidden:"" docker:"" names:"" help:"Delete volumes that no VM uses, and their content."`
 	Inspect volumeInspectCmd `cmd:"" docker:"" help:"Print volumes as JSON, with Docker's fields."`
@@ -286,16 +286,18 @@ func (c *volumeDeleteCmd) Run(cli *cmdclient.Client) error {
 	if len(c.Names) > 1 {
 		object = fmt.Sprintf("%d volumes and their content", len(c.Names))
 	}
-	if err := cli.Confirm(c.DeletionQuestion(object)); err != nil {
-		return err
-	}
-	return c.deleteVolumes(cli, nil)
+	return c.deleteVolumes(cli, c.DeletionQuestion(object), nil)
 }
 
-// deleteVolumes deletes volumes. A name that is in uids must have that uid.
-func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, uids map[string]string) error {
-	deletedData := false
-	err := cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+// deleteVolumes deletes volumes after a question, which may be empty. A name that is in uids must have that uid.
+func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, question string, uids map[string]string) error {
+	forecast, err := c.ConfirmDeletion(cli, question, &blixardv1.ForecastTrashRequest{Volumes: c.Names})
+	if err != nil {
+		return err
+	}
+
+	hasDeleted := false
+	err = cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
 		request := &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name], Purge: c.Purge}
 		volume, err := cli.API.Volume.DeleteVolume(cli.Context(), request)
 		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
@@ -309,9 +311,7 @@ func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, uids map[string]s
 		isGone := func(current *blixardv1.Volume) (bool, error) { return current == nil, nil }
 		wait := volumeWait(cli, "delete", volume, isGone)
 		return wait.Change(func(complete bool) output.Result {
-			if volume.GetStatus().GetNode() != "" { // a volume without a host has no file yet
-				deletedData = true
-			}
+			hasDeleted = true
 			if complete && cli.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
@@ -319,8 +319,8 @@ func (c *volumeDeleteCmd) deleteVolumes(cli *cmdclient.Client, uids map[string]s
 		}), nil
 	})
 
-	if deletedData && !c.Purge {
-		cli.MentionTrash()
+	if hasDeleted {
+		cli.MentionTrash(forecast)
 	}
 	return err
 }
@@ -403,8 +403,8 @@ func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
 		}
 	}
 
-	const orphanNote = "%s has an orphaned volume: %s, named %s, %s. 'blixard disk restore %[1]s/%[2]s NAME' adds it to the cluster, " +
-		"and 'blixard disk purge %[1]s/%[2]s' deletes it"
+	// Only the list of orphaned disks can tell which copy of a volume is the newest.
+	const orphanNote = "%s has an orphaned volume: %s, named %s, %s. 'blixard disk list --orphaned' shows its name for 'disk restore' or 'disk purge'"
 	for _, orphan := range all.GetOrphanedVolumes() {
 		name := cmp.Or(orphan.GetName(), "?")
 		notes = append(notes, fmt.Sprintf(orphanNote, orphan.GetNode(), orphan.GetId(), name, output.Size(orphan.GetSizeBytes())))

@@ -164,6 +164,9 @@ func (c *volumeCheckCmd) replaceDisk(cli *cmdclient.Client, repaired *blixardv1.
 
 	for _, disk := range slices.Backward(trash.Disks) { // the newest first
 		if disk.Disk == repaired.Name && disk.Node == repaired.Status.Node {
+			if len(disk.Copies) > 0 { // the restore takes the file out of the trash, and so out of its entry
+				disk.Id = disk.Copies[0].Id
+			}
 			return c.restoreFrom(cli, disk, session)
 		}
 	}

@@ -28,7 +28,7 @@ type deleteCmd struct {
 	Volumes bool `help:"Also delete the volumes that they could write, unless other VMs use them."`
 	cmdclient.PurgeFlag
 
-	deletedData bool // by a deletion that has completed
+	hasDeleted bool // a deletion has completed
 }
 
 func (c *deleteCmd) Run(cli *cmdclient.Client) error {
@@ -52,15 +52,16 @@ func (c *deleteCmd) Run(cli *cmdclient.Client) error {
 		}
 	}
 
-	if err := c.confirm(cli); err != nil {
+	forecast, err := c.confirm(cli)
+	if err != nil {
 		return err
 	}
-	err := cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+	err = cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
 		return c.delete(cli, id, name, cmp.Or(c.UID, uids[name]))
 	})
 
-	if c.deletedData && !c.Purge {
-		cli.MentionTrash()
+	if c.hasDeleted {
+		cli.MentionTrash(forecast)
 	}
 	return err
 }
@@ -80,16 +81,17 @@ func (c *deleteCmd) checkFlags() error {
 }
 
 // confirm asks before the deletion. If labels have selected the VMs, their names are shown first.
-func (c *deleteCmd) confirm(cli *cmdclient.Client) error {
+func (c *deleteCmd) confirm(cli *cmdclient.Client) (cmdclient.TrashForecast, error) {
 	asks := cli.IsInteractive() && !cli.Yes
 	if asks && len(c.Label) > 0 {
 		fmt.Fprintln(cli.Err, strings.Join(c.Names, " "))
 	}
 
+	object := "VM " + c.Names[0] + " and its disks"
 	if len(c.Names) > 1 {
-		return cli.Confirm(c.DeletionQuestion(fmt.Sprintf("%d VMs and their disks", len(c.Names))))
+		object = fmt.Sprintf("%d VMs and their disks", len(c.Names))
 	}
-	return cli.Confirm(c.DeletionQuestion("VM " + c.Names[0] + " and its disks"))
+	return c.ConfirmDeletion(cli, c.DeletionQuestion(object), &blixardv1.ForecastTrashRequest{Vms: c.Names, DeleteVolumes: c.Volumes})
 }
 
 // delete requests the deletion of one VM. The uid may be empty.
@@ -102,8 +104,8 @@ func (c *deleteCmd) delete(cli *cmdclient.Client, requestID, name, uid string) (
 
 	var remaining map[string]*blixardv1.Volume // set by Finish, which runs before the result is shown
 	change := cli.VMWait("delete", vm, cmdclient.VMDeleted).Change(func(complete bool) output.Result {
-		if complete && leavesDataForTrash(vm, c.Volumes, remaining) {
-			c.deletedData = true
+		if complete {
+			c.hasDeleted = true
 		}
 		if complete && cli.Format.IsTable() {
 			return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(vm, c.Volumes, remaining)}
@@ -190,25 +192,6 @@ func deletedVMVolumesText(vm *blixardv1.VM, withVolumes bool, remaining map[stri
 	return text
 }
 
-// leavesDataForTrash reports whether a deleted VM had a disk or a volume that the trash accepts. The other arguments are
-// those of deletedVMVolumesText.
-func leavesDataForTrash(vm *blixardv1.VM, withVolumes bool, remaining map[string]*blixardv1.Volume) bool {
-	isTemporary := vm.GetSpec().GetDeleteAfterEnd()
-	for _, disk := range vm.GetStatus().GetDisks() {
-		skipsTrash := isTemporary && disk.Name == bootspec.WritableLayerDisk
-		if !skipsTrash {
-			return true
-		}
-	}
-
-	return slices.ContainsFunc(vm.GetStatus().GetVolumes(), func(held *blixardv1.VMVolume) bool {
-		if withVolumes {
-			return remaining[held.Volume] == nil
-		}
-		return isTemporary && held.Unnamed
-	})
-}
-
 // RmCmd is 'blixard rm'.
 type RmCmd struct {
 	Names   []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
@@ -222,6 +205,9 @@ type RmCmd struct {
 func (c *RmCmd) Run(cli *cmdclient.Client) error {
 	if c.Volumes && !cli.Flags.Wait {
 		return failure.Usagef("--volumes can't be combined with --no-wait")
+	}
+	if err := c.confirmLoss(cli); err != nil {
+		return err
 	}
 
 	return cli.ChangeAll(c.Names, nil, func(id, name string) (*cmdclient.Change, error) {
@@ -239,6 +225,26 @@ func (c *RmCmd) Run(cli *cmdclient.Client) error {
 		}
 		return change, nil
 	})
+}
+
+// confirmLoss asks only if the trash can't keep the data, because Docker's command has no question.
+func (c *RmCmd) confirmLoss(cli *cmdclient.Client) error {
+	request := &blixardv1.ForecastTrashRequest{Vms: c.Names}
+	if c.Volumes {
+		for _, name := range c.Names {
+			vm, err := c.findVM(cli, name)
+			if connect.CodeOf(err) == connect.CodeNotFound { // the deletion reports that
+				continue
+			}
+			if err != nil {
+				return err
+			}
+			request.Volumes = append(request.Volumes, cmdclient.Names(unnamedVolumes(vm))...)
+		}
+	}
+
+	_, err := c.ConfirmDeletion(cli, "", request)
+	return err
 }
 
 // requestDeletion deletes a VM without a grace period. Without --force, the VM must have ended.

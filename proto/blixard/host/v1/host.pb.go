@@ -1436,6 +1436,96 @@ func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
+type ForecastTrashRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The desired states with which the volumes would be deleted.
+	Volumes       []*v1.DesiredVolume `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForecastTrashRequest) Reset() {
+	*x = ForecastTrashRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForecastTrashRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForecastTrashRequest) ProtoMessage() {}
+
+func (x *ForecastTrashRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForecastTrashRequest.ProtoReflect.Descriptor instead.
+func (*ForecastTrashRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ForecastTrashRequest) GetVolumes() []*v1.DesiredVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+type ForecastTrashResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The uids of the volumes that the host would purge at once.
+	PurgedUids    []string `protobuf:"bytes,1,rep,name=purged_uids,json=purgedUids,proto3" json:"purged_uids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForecastTrashResponse) Reset() {
+	*x = ForecastTrashResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForecastTrashResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForecastTrashResponse) ProtoMessage() {}
+
+func (x *ForecastTrashResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForecastTrashResponse.ProtoReflect.Descriptor instead.
+func (*ForecastTrashResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *ForecastTrashResponse) GetPurgedUids() []string {
+	if x != nil {
+		return x.PurgedUids
+	}
+	return nil
+}
+
 type ReadMovingVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VmUid         string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
@@ -1447,7 +1537,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1549,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1562,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -1505,7 +1595,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1607,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1620,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -1554,7 +1644,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1656,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1669,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -1631,7 +1721,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1733,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1746,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 type ListClosureRequest struct {
@@ -1668,7 +1758,7 @@ type ListClosureRequest struct {
 
 func (x *ListClosureRequest) Reset() {
 	*x = ListClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1680,7 +1770,7 @@ func (x *ListClosureRequest) String() string {
 func (*ListClosureRequest) ProtoMessage() {}
 
 func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1693,7 +1783,7 @@ func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureRequest.ProtoReflect.Descriptor instead.
 func (*ListClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListClosureRequest) GetStorePath() string {
@@ -1713,7 +1803,7 @@ type ListClosureResponse struct {
 
 func (x *ListClosureResponse) Reset() {
 	*x = ListClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1725,7 +1815,7 @@ func (x *ListClosureResponse) String() string {
 func (*ListClosureResponse) ProtoMessage() {}
 
 func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1738,7 +1828,7 @@ func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureResponse.ProtoReflect.Descriptor instead.
 func (*ListClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListClosureResponse) GetPaths() []string {
@@ -1759,7 +1849,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1861,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +1874,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -1810,7 +1900,7 @@ type FindMissingPathsRequest struct {
 
 func (x *FindMissingPathsRequest) Reset() {
 	*x = FindMissingPathsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1912,7 @@ func (x *FindMissingPathsRequest) String() string {
 func (*FindMissingPathsRequest) ProtoMessage() {}
 
 func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1925,7 @@ func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FindMissingPathsRequest) GetPaths() []string {
@@ -1854,7 +1944,7 @@ type FindMissingPathsResponse struct {
 
 func (x *FindMissingPathsResponse) Reset() {
 	*x = FindMissingPathsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +1956,7 @@ func (x *FindMissingPathsResponse) String() string {
 func (*FindMissingPathsResponse) ProtoMessage() {}
 
 func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +1969,7 @@ func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FindMissingPathsResponse) GetMissingPaths() []string {
@@ -1903,7 +1993,7 @@ type WriteClosureRequest struct {
 
 func (x *WriteClosureRequest) Reset() {
 	*x = WriteClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2005,7 @@ func (x *WriteClosureRequest) String() string {
 func (*WriteClosureRequest) ProtoMessage() {}
 
 func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2018,7 @@ func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureRequest.ProtoReflect.Descriptor instead.
 func (*WriteClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WriteClosureRequest) GetPart() isWriteClosureRequest_Part {
@@ -1980,7 +2070,7 @@ type WriteClosureResponse struct {
 
 func (x *WriteClosureResponse) Reset() {
 	*x = WriteClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2082,7 @@ func (x *WriteClosureResponse) String() string {
 func (*WriteClosureResponse) ProtoMessage() {}
 
 func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2095,7 @@ func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureResponse.ProtoReflect.Descriptor instead.
 func (*WriteClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 type EvaluateFlakeRequest struct {
@@ -2017,7 +2107,7 @@ type EvaluateFlakeRequest struct {
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2119,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2132,7 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EvaluateFlakeRequest) GetRequest() *v11.EvaluateFlakeRequest {
@@ -2061,7 +2151,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2163,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2176,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -2105,7 +2195,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2207,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2220,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -2150,7 +2240,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2252,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2265,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -2195,7 +2285,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2297,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2310,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -2246,7 +2336,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2348,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2361,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -2291,7 +2381,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2393,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2406,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -2343,7 +2433,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2355,7 +2445,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2368,7 +2458,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -2387,7 +2477,7 @@ type ReadProfileRequest struct {
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2489,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2502,7 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
@@ -2434,7 +2524,7 @@ type ReadStatsHistoryRequest struct {
 
 func (x *ReadStatsHistoryRequest) Reset() {
 	*x = ReadStatsHistoryRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2536,7 @@ func (x *ReadStatsHistoryRequest) String() string {
 func (*ReadStatsHistoryRequest) ProtoMessage() {}
 
 func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2549,7 @@ func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReadStatsHistoryRequest) GetVmUid() string {
@@ -2485,7 +2575,7 @@ type ReadStatsHistoryResponse struct {
 
 func (x *ReadStatsHistoryResponse) Reset() {
 	*x = ReadStatsHistoryResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2587,7 @@ func (x *ReadStatsHistoryResponse) String() string {
 func (*ReadStatsHistoryResponse) ProtoMessage() {}
 
 func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2600,7 @@ func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
@@ -2532,7 +2622,7 @@ type ConfirmRevocationsRequest struct {
 
 func (x *ConfirmRevocationsRequest) Reset() {
 	*x = ConfirmRevocationsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2634,7 @@ func (x *ConfirmRevocationsRequest) String() string {
 func (*ConfirmRevocationsRequest) ProtoMessage() {}
 
 func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2647,7 @@ func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmRevocationsRequest) GetCaFingerprint() string {
@@ -2582,7 +2672,7 @@ type ConfirmRevocationsResponse struct {
 
 func (x *ConfirmRevocationsResponse) Reset() {
 	*x = ConfirmRevocationsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2684,7 @@ func (x *ConfirmRevocationsResponse) String() string {
 func (*ConfirmRevocationsResponse) ProtoMessage() {}
 
 func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2697,7 @@ func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
 }
 
 type InspectImportRequest struct {
@@ -2625,7 +2715,7 @@ type InspectImportRequest struct {
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2727,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2740,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *InspectImportRequest) GetPath() string {
@@ -2690,7 +2780,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2792,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2805,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *InspectImportResponse) GetState() *v11.InspectImportResponse {
@@ -2823,7 +2913,12 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x19AdoptOrphanedDiskResponse\"+\n" +
 	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
-	"\x1aDeleteOrphanedDiskResponse\"r\n" +
+	"\x1aDeleteOrphanedDiskResponse\"O\n" +
+	"\x14ForecastTrashRequest\x127\n" +
+	"\avolumes\x18\x01 \x03(\v2\x1d.blixard.log.v1.DesiredVolumeR\avolumes\"8\n" +
+	"\x15ForecastTrashResponse\x12\x1f\n" +
+	"\vpurged_uids\x18\x01 \x03(\tR\n" +
+	"purgedUids\"r\n" +
 	"\x17ReadMovingVolumeRequest\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12!\n" +
 	"\fmigration_id\x18\x02 \x01(\x04R\vmigrationId\x12\x1d\n" +
@@ -2893,7 +2988,7 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\ttake_over\x18\x03 \x01(\tR\btakeOver\x12#\n" +
 	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\"P\n" +
 	"\x15InspectImportResponse\x127\n" +
-	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xe2\x14\n" +
+	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xc7\x15\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
@@ -2906,7 +3001,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x11ListOrphanedDisks\x12).blixard.host.v1.ListOrphanedDisksRequest\x1a*.blixard.host.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12a\n" +
 	"\x10ReadOrphanedDisk\x12(.blixard.host.v1.ReadOrphanedDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12j\n" +
 	"\x11AdoptOrphanedDisk\x12).blixard.host.v1.AdoptOrphanedDiskRequest\x1a*.blixard.host.v1.AdoptOrphanedDiskResponse\x12m\n" +
-	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12`\n" +
+	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12c\n" +
+	"\rForecastTrash\x12%.blixard.host.v1.ForecastTrashRequest\x1a&.blixard.host.v1.ForecastTrashResponse\"\x03\x90\x02\x01\x12`\n" +
 	"\fMeasureFiles\x12$.blixard.host.v1.MeasureFilesRequest\x1a%.blixard.host.v1.MeasureFilesResponse\"\x03\x90\x02\x01\x12`\n" +
 	"\rInspectImport\x12%.blixard.host.v1.InspectImportRequest\x1a&.blixard.host.v1.InspectImportResponse0\x01\x12V\n" +
 	"\x10ReadMovingVolume\x12(.blixard.host.v1.ReadMovingVolumeRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12N\n" +
@@ -2937,7 +3033,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -2965,134 +3061,140 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*AdoptOrphanedDiskResponse)(nil),  // 23: blixard.host.v1.AdoptOrphanedDiskResponse
 	(*DeleteOrphanedDiskRequest)(nil),  // 24: blixard.host.v1.DeleteOrphanedDiskRequest
 	(*DeleteOrphanedDiskResponse)(nil), // 25: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ReadMovingVolumeRequest)(nil),    // 26: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 27: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 28: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 29: blixard.host.v1.WriteArtifactResponse
-	(*ListClosureRequest)(nil),         // 30: blixard.host.v1.ListClosureRequest
-	(*ListClosureResponse)(nil),        // 31: blixard.host.v1.ListClosureResponse
-	(*ReadClosureRequest)(nil),         // 32: blixard.host.v1.ReadClosureRequest
-	(*FindMissingPathsRequest)(nil),    // 33: blixard.host.v1.FindMissingPathsRequest
-	(*FindMissingPathsResponse)(nil),   // 34: blixard.host.v1.FindMissingPathsResponse
-	(*WriteClosureRequest)(nil),        // 35: blixard.host.v1.WriteClosureRequest
-	(*WriteClosureResponse)(nil),       // 36: blixard.host.v1.WriteClosureResponse
-	(*EvaluateFlakeRequest)(nil),       // 37: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 38: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 39: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 40: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 41: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 42: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 43: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 44: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 45: blixard.host.v1.ReadProfileRequest
-	(*ReadStatsHistoryRequest)(nil),    // 46: blixard.host.v1.ReadStatsHistoryRequest
-	(*ReadStatsHistoryResponse)(nil),   // 47: blixard.host.v1.ReadStatsHistoryResponse
-	(*ConfirmRevocationsRequest)(nil),  // 48: blixard.host.v1.ConfirmRevocationsRequest
-	(*ConfirmRevocationsResponse)(nil), // 49: blixard.host.v1.ConfirmRevocationsResponse
-	(*InspectImportRequest)(nil),       // 50: blixard.host.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),      // 51: blixard.host.v1.InspectImportResponse
-	nil,                                // 52: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	nil,                                // 53: blixard.host.v1.ReadConditionResponse.VolumesEntry
-	(*v1.Incarnation)(nil),             // 54: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 55: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 56: blixard.log.v1.VolumeData
-	(v11.SpaceKind)(0),                 // 57: blixard.v1.SpaceKind
-	(*v1.OrphanedDisk)(nil),            // 58: blixard.log.v1.OrphanedDisk
-	(*v11.ImageRef)(nil),               // 59: blixard.v1.ImageRef
-	(*v11.EvaluateFlakeRequest)(nil),   // 60: blixard.v1.EvaluateFlakeRequest
-	(*v11.EvaluateFlakeResponse)(nil),  // 61: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 62: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 63: blixard.v1.StatsHistory
-	(*v11.InspectImportResponse)(nil),  // 64: blixard.v1.InspectImportResponse
-	(*v11.DomainStatus)(nil),           // 65: blixard.v1.DomainStatus
-	(*v11.VolumeContent)(nil),          // 66: blixard.v1.VolumeContent
-	(*CaptureDisksRequest)(nil),        // 67: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 68: blixard.host.v1.CaptureDisksResponse
+	(*ForecastTrashRequest)(nil),       // 26: blixard.host.v1.ForecastTrashRequest
+	(*ForecastTrashResponse)(nil),      // 27: blixard.host.v1.ForecastTrashResponse
+	(*ReadMovingVolumeRequest)(nil),    // 28: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 29: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 30: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 31: blixard.host.v1.WriteArtifactResponse
+	(*ListClosureRequest)(nil),         // 32: blixard.host.v1.ListClosureRequest
+	(*ListClosureResponse)(nil),        // 33: blixard.host.v1.ListClosureResponse
+	(*ReadClosureRequest)(nil),         // 34: blixard.host.v1.ReadClosureRequest
+	(*FindMissingPathsRequest)(nil),    // 35: blixard.host.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil),   // 36: blixard.host.v1.FindMissingPathsResponse
+	(*WriteClosureRequest)(nil),        // 37: blixard.host.v1.WriteClosureRequest
+	(*WriteClosureResponse)(nil),       // 38: blixard.host.v1.WriteClosureResponse
+	(*EvaluateFlakeRequest)(nil),       // 39: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 40: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 41: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 42: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 43: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 44: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 45: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 46: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 47: blixard.host.v1.ReadProfileRequest
+	(*ReadStatsHistoryRequest)(nil),    // 48: blixard.host.v1.ReadStatsHistoryRequest
+	(*ReadStatsHistoryResponse)(nil),   // 49: blixard.host.v1.ReadStatsHistoryResponse
+	(*ConfirmRevocationsRequest)(nil),  // 50: blixard.host.v1.ConfirmRevocationsRequest
+	(*ConfirmRevocationsResponse)(nil), // 51: blixard.host.v1.ConfirmRevocationsResponse
+	(*InspectImportRequest)(nil),       // 52: blixard.host.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),      // 53: blixard.host.v1.InspectImportResponse
+	nil,                                // 54: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	nil,                                // 55: blixard.host.v1.ReadConditionResponse.VolumesEntry
+	(*v1.Incarnation)(nil),             // 56: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 57: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 58: blixard.log.v1.VolumeData
+	(v11.SpaceKind)(0),                 // 59: blixard.v1.SpaceKind
+	(*v1.OrphanedDisk)(nil),            // 60: blixard.log.v1.OrphanedDisk
+	(*v1.DesiredVolume)(nil),           // 61: blixard.log.v1.DesiredVolume
+	(*v11.ImageRef)(nil),               // 62: blixard.v1.ImageRef
+	(*v11.EvaluateFlakeRequest)(nil),   // 63: blixard.v1.EvaluateFlakeRequest
+	(*v11.EvaluateFlakeResponse)(nil),  // 64: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 65: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 66: blixard.v1.StatsHistory
+	(*v11.InspectImportResponse)(nil),  // 67: blixard.v1.InspectImportResponse
+	(*v11.DomainStatus)(nil),           // 68: blixard.v1.DomainStatus
+	(*v11.VolumeContent)(nil),          // 69: blixard.v1.VolumeContent
+	(*CaptureDisksRequest)(nil),        // 70: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 71: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	54, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	56, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	54, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	55, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	52, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	53, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
-	55, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	56, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	56, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	56, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	57, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	54, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	55, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
+	57, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	58, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	58, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
 	18, // 10: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
-	57, // 11: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
-	58, // 12: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	59, // 13: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	60, // 14: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
-	61, // 15: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	62, // 16: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	55, // 17: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	63, // 18: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	64, // 19: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
-	65, // 20: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
-	66, // 21: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
-	1,  // 22: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	2,  // 23: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
-	5,  // 24: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
-	8,  // 25: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
-	10, // 26: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
-	12, // 27: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	67, // 28: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	14, // 29: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	19, // 30: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	21, // 31: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
-	22, // 32: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
-	24, // 33: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	16, // 34: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
-	50, // 35: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
-	26, // 36: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	27, // 37: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	28, // 38: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	30, // 39: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
-	32, // 40: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	33, // 41: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
-	35, // 42: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
-	37, // 43: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	39, // 44: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	41, // 45: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	43, // 46: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	48, // 47: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
-	45, // 48: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	46, // 49: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 50: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 51: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 52: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 53: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 54: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
-	13, // 55: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	68, // 56: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	15, // 57: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	20, // 58: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	13, // 59: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	23, // 60: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	25, // 61: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	17, // 62: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
-	51, // 63: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
-	0,  // 64: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 65: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	29, // 66: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	31, // 67: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
-	0,  // 68: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	34, // 69: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
-	36, // 70: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
-	38, // 71: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	40, // 72: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	42, // 73: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	44, // 74: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	49, // 75: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
-	0,  // 76: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	47, // 77: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	50, // [50:78] is the sub-list for method output_type
-	22, // [22:50] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	59, // 11: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
+	60, // 12: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	61, // 13: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
+	62, // 14: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	63, // 15: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
+	64, // 16: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	65, // 17: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	57, // 18: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	66, // 19: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	67, // 20: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
+	68, // 21: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	69, // 22: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
+	1,  // 23: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 24: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
+	5,  // 25: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
+	8,  // 26: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
+	10, // 27: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
+	12, // 28: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	70, // 29: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	14, // 30: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	19, // 31: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	21, // 32: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
+	22, // 33: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
+	24, // 34: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	26, // 35: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
+	16, // 36: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
+	52, // 37: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
+	28, // 38: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	29, // 39: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	30, // 40: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	32, // 41: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
+	34, // 42: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	35, // 43: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
+	37, // 44: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
+	39, // 45: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	41, // 46: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	43, // 47: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	45, // 48: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	50, // 49: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	47, // 50: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	48, // 51: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 52: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 53: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 54: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 55: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 56: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
+	13, // 57: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	71, // 58: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	15, // 59: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	20, // 60: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	13, // 61: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	23, // 62: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	25, // 63: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	27, // 64: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
+	17, // 65: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
+	53, // 66: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
+	0,  // 67: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 68: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	31, // 69: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	33, // 70: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
+	0,  // 71: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	36, // 72: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
+	38, // 73: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
+	40, // 74: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	42, // 75: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	44, // 76: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	46, // 77: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	51, // 78: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 79: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	49, // 80: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	52, // [52:81] is the sub-list for method output_type
+	23, // [23:52] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -3106,11 +3208,11 @@ func file_blixard_host_v1_host_proto_init() {
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[28].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[30].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[35].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[37].OneofWrappers = []any{
 		(*WriteClosureRequest_StorePath)(nil),
 		(*WriteClosureRequest_Data)(nil),
 	}
@@ -3120,7 +3222,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   54,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -9,6 +9,7 @@ package logv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -109,7 +110,11 @@ type Deletion struct {
 	// The project of the volume or of its VM.
 	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
 	// No user has meant to keep what only this file has, so it is the first to go when its host needs space.
-	Disposable    bool `protobuf:"varint,5,opt,name=disposable,proto3" json:"disposable,omitempty"`
+	Disposable bool `protobuf:"varint,5,opt,name=disposable,proto3" json:"disposable,omitempty"`
+	// The deletion keeps an in-sync copy on another host as its last one, so this file goes before those of other deletions.
+	Spare bool `protobuf:"varint,2000,opt,name=spare,proto3" json:"spare,omitempty"`
+	// When the volume was deleted. A host that is down moves its file to the trash only later.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,2001,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -179,11 +184,25 @@ func (x *Deletion) GetDisposable() bool {
 	return false
 }
 
+func (x *Deletion) GetSpare() bool {
+	if x != nil {
+		return x.Spare
+	}
+	return false
+}
+
+func (x *Deletion) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 var File_blixard_log_v1_deletion_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_deletion_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/deletion.proto\x12\x0eblixard.log.v1\"\xae\x01\n" +
+	"\x1dblixard/log/v1/deletion.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf6\x01\n" +
 	"\bDeletion\x123\n" +
 	"\x05cause\x18\x01 \x01(\x0e2\x1d.blixard.log.v1.DeletionCauseR\x05cause\x12\x17\n" +
 	"\akeep_ms\x18\x02 \x01(\rR\x06keepMs\x12\x1a\n" +
@@ -191,7 +210,9 @@ const file_blixard_log_v1_deletion_proto_rawDesc = "" +
 	"\aproject\x18\x04 \x01(\tR\aproject\x12\x1e\n" +
 	"\n" +
 	"disposable\x18\x05 \x01(\bR\n" +
-	"disposable*\xa4\x02\n" +
+	"disposable\x12\x15\n" +
+	"\x05spare\x18\xd0\x0f \x01(\bR\x05spare\x12/\n" +
+	"\x04time\x18\xd1\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x04time*\xa4\x02\n" +
 	"\rDeletionCause\x12\x1e\n" +
 	"\x1aDELETION_CAUSE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18DELETION_CAUSE_REQUESTED\x10\x01\x12\x19\n" +
@@ -218,16 +239,18 @@ func file_blixard_log_v1_deletion_proto_rawDescGZIP() []byte {
 var file_blixard_log_v1_deletion_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_blixard_log_v1_deletion_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
 var file_blixard_log_v1_deletion_proto_goTypes = []any{
-	(DeletionCause)(0), // 0: blixard.log.v1.DeletionCause
-	(*Deletion)(nil),   // 1: blixard.log.v1.Deletion
+	(DeletionCause)(0),            // 0: blixard.log.v1.DeletionCause
+	(*Deletion)(nil),              // 1: blixard.log.v1.Deletion
+	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_deletion_proto_depIdxs = []int32{
 	0, // 0: blixard.log.v1.Deletion.cause:type_name -> blixard.log.v1.DeletionCause
-	1, // [1:1] is the sub-list for method output_type
-	1, // [1:1] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	2, // 1: blixard.log.v1.Deletion.time:type_name -> google.protobuf.Timestamp
+	2, // [2:2] is the sub-list for method output_type
+	2, // [2:2] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_deletion_proto_init() }

@@ -51,7 +51,13 @@ type OrphanedDisk struct {
 	// The data is a directory.
 	Directory bool `protobuf:"varint,14,opt,name=directory,proto3" json:"directory,omitempty"`
 	// The disk is in the trash, or has been.
-	Deleted       bool `protobuf:"varint,15,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,15,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// With deleted: the uid of the volume of which it was a copy. Empty: not known, or a revert has replaced the data.
+	VolumeUid string `protobuf:"bytes,2000,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
+	// The file may lack writes that its volume had.
+	Outdated bool `protobuf:"varint,2001,opt,name=outdated,proto3" json:"outdated,omitempty"`
+	// See Deletion.
+	Spare         bool `protobuf:"varint,2002,opt,name=spare,proto3" json:"spare,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,11 +197,32 @@ func (x *OrphanedDisk) GetDeleted() bool {
 	return false
 }
 
+func (x *OrphanedDisk) GetVolumeUid() string {
+	if x != nil {
+		return x.VolumeUid
+	}
+	return ""
+}
+
+func (x *OrphanedDisk) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
+}
+
+func (x *OrphanedDisk) GetSpare() bool {
+	if x != nil {
+		return x.Spare
+	}
+	return false
+}
+
 var File_blixard_log_v1_disk_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/disk.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
+	"\x19blixard/log/v1/disk.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x04\n" +
 	"\fOrphanedDisk\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
@@ -215,7 +242,11 @@ const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	"expireTime\x12\x18\n" +
 	"\aproject\x18\r \x01(\tR\aproject\x12\x1c\n" +
 	"\tdirectory\x18\x0e \x01(\bR\tdirectory\x12\x18\n" +
-	"\adeleted\x18\x0f \x01(\bR\adeletedB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\adeleted\x18\x0f \x01(\bR\adeleted\x12\x1e\n" +
+	"\n" +
+	"volume_uid\x18\xd0\x0f \x01(\tR\tvolumeUid\x12\x1b\n" +
+	"\boutdated\x18\xd1\x0f \x01(\bR\boutdated\x12\x15\n" +
+	"\x05spare\x18\xd2\x0f \x01(\bR\x05spareB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_disk_proto_rawDescOnce sync.Once

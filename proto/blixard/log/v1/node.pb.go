@@ -345,7 +345,9 @@ type HostFacts struct {
 	// The daemon is about to stop, the machine shuts down, or the quorum is about to stop. The host's VMs get a longer lease for that.
 	Restarting bool `protobuf:"varint,13,opt,name=restarting,proto3" json:"restarting,omitempty"`
 	// Unset: not probed.
-	Cpu           *HostCPU `protobuf:"bytes,14,opt,name=cpu,proto3" json:"cpu,omitempty"`
+	Cpu *HostCPU `protobuf:"bytes,14,opt,name=cpu,proto3" json:"cpu,omitempty"`
+	// The host's newest purges, the oldest first; at most 8. Each new one becomes an event.
+	Purges        []*TrashPurge `protobuf:"bytes,2010,rep,name=purges,proto3" json:"purges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -590,6 +592,13 @@ func (x *HostFacts) GetCpu() *HostCPU {
 	return nil
 }
 
+func (x *HostFacts) GetPurges() []*TrashPurge {
+	if x != nil {
+		return x.Purges
+	}
+	return nil
+}
+
 // HostCPU describes the CPUs that a host can show its guests.
 type HostCPU struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -825,6 +834,78 @@ func (x *DiskShortage) GetNeededMib() uint64 {
 	return 0
 }
 
+// TrashPurge reports that a host has deleted disks before the end of their period in the trash, because it needed their space.
+type TrashPurge struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Differs from those of the host's other purges.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The most valuable disks, each as a volume or as VM/DISK; at most 10.
+	Disks []string `protobuf:"bytes,2,rep,name=disks,proto3" json:"disks,omitempty"`
+	// The number of all disks, and their space.
+	Count         uint32 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	FreedMib      uint64 `protobuf:"varint,4,opt,name=freed_mib,json=freedMib,proto3" json:"freed_mib,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrashPurge) Reset() {
+	*x = TrashPurge{}
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrashPurge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrashPurge) ProtoMessage() {}
+
+func (x *TrashPurge) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrashPurge.ProtoReflect.Descriptor instead.
+func (*TrashPurge) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TrashPurge) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *TrashPurge) GetDisks() []string {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *TrashPurge) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *TrashPurge) GetFreedMib() uint64 {
+	if x != nil {
+		return x.FreedMib
+	}
+	return 0
+}
+
 // Isolation describes how a host confines hypervisor processes.
 type Isolation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -847,7 +928,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +940,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +953,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Isolation) GetBounds() []string {
@@ -929,7 +1010,7 @@ type KVM struct {
 
 func (x *KVM) Reset() {
 	*x = KVM{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1022,7 @@ func (x *KVM) String() string {
 func (*KVM) ProtoMessage() {}
 
 func (x *KVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1035,7 @@ func (x *KVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVM.ProtoReflect.Descriptor instead.
 func (*KVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KVM) GetUsable() bool {
@@ -985,7 +1066,7 @@ type HypervisorFact struct {
 
 func (x *HypervisorFact) Reset() {
 	*x = HypervisorFact{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1078,7 @@ func (x *HypervisorFact) String() string {
 func (*HypervisorFact) ProtoMessage() {}
 
 func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1091,7 @@ func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HypervisorFact.ProtoReflect.Descriptor instead.
 func (*HypervisorFact) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HypervisorFact) GetHypervisor() v1.Hypervisor {
@@ -1102,13 +1183,15 @@ type HostState struct {
 	Network *HostNetwork `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	// See Peer.
 	TunnelAddress string `protobuf:"bytes,81,opt,name=tunnel_address,json=tunnelAddress,proto3" json:"tunnel_address,omitempty"`
+	// The id of the last of HostFacts.purges that has become an event.
+	LastPurge     string `protobuf:"bytes,2010,opt,name=last_purge,json=lastPurge,proto3" json:"last_purge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1203,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1216,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HostState) GetBootId() string {
@@ -1346,6 +1429,13 @@ func (x *HostState) GetTunnelAddress() string {
 	return ""
 }
 
+func (x *HostState) GetLastPurge() string {
+	if x != nil {
+		return x.LastPurge
+	}
+	return ""
+}
+
 // Shutdown is the progress of the orderly shutdown of a host, in one epoch.
 type Shutdown struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1360,7 +1450,7 @@ type Shutdown struct {
 
 func (x *Shutdown) Reset() {
 	*x = Shutdown{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1462,7 @@ func (x *Shutdown) String() string {
 func (*Shutdown) ProtoMessage() {}
 
 func (x *Shutdown) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1475,7 @@ func (x *Shutdown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shutdown.ProtoReflect.Descriptor instead.
 func (*Shutdown) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Shutdown) GetIndex() uint64 {
@@ -1452,7 +1542,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1554,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1567,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1654,7 +1744,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1756,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1769,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Absence) GetLoggedTime() uint64 {
@@ -1720,7 +1810,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1732,7 +1822,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1745,7 +1835,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Drain) GetParallel() uint32 {
@@ -1818,7 +1908,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +1920,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +1933,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1906,7 +1996,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
 	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\x12\x1e\n" +
 	"\n" +
-	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\x86\n" +
+	"growth_mib\x18\x96\x06 \x01(\x04R\tgrowthMib\"\xbb\n" +
 	"\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
@@ -1950,7 +2040,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"restarting\x18\r \x01(\bR\n" +
 	"restarting\x12)\n" +
-	"\x03cpu\x18\x0e \x01(\v2\x17.blixard.log.v1.HostCPUR\x03cpu\x1a9\n" +
+	"\x03cpu\x18\x0e \x01(\v2\x17.blixard.log.v1.HostCPUR\x03cpu\x123\n" +
+	"\x06purges\x18\xda\x0f \x03(\v2\x1a.blixard.log.v1.TrashPurgeR\x06purges\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"k\n" +
@@ -1970,7 +2061,13 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\fDiskShortage\x12\x19\n" +
 	"\bfree_mib\x18\x01 \x01(\x04R\afreeMib\x12\x1d\n" +
 	"\n" +
-	"needed_mib\x18\x02 \x01(\x04R\tneededMib\"\xac\x01\n" +
+	"needed_mib\x18\x02 \x01(\x04R\tneededMib\"e\n" +
+	"\n" +
+	"TrashPurge\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05disks\x18\x02 \x03(\tR\x05disks\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\rR\x05count\x12\x1b\n" +
+	"\tfreed_mib\x18\x04 \x01(\x04R\bfreedMib\"\xac\x01\n" +
 	"\tIsolation\x12\x16\n" +
 	"\x06bounds\x18\x01 \x03(\tR\x06bounds\x12\x1d\n" +
 	"\n" +
@@ -1989,7 +2086,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf2\t\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\x92\n" +
+	"\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -2022,7 +2120,9 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x12withdrawn_revision\x18\xc9\x01 \x01(\x04R\x11withdrawnRevision\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12%\n" +
-	"\x0etunnel_address\x18Q \x01(\tR\rtunnelAddress\"<\n" +
+	"\x0etunnel_address\x18Q \x01(\tR\rtunnelAddress\x12\x1e\n" +
+	"\n" +
+	"last_purge\x18\xda\x0f \x01(\tR\tlastPurge\"<\n" +
 	"\bShutdown\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
 	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xc5\x06\n" +
@@ -2110,7 +2210,7 @@ func file_blixard_log_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_blixard_log_v1_node_proto_goTypes = []any{
 	(EpochState)(0),               // 0: blixard.log.v1.EpochState
 	(ServerState)(0),              // 1: blixard.log.v1.ServerState
@@ -2121,61 +2221,63 @@ var file_blixard_log_v1_node_proto_goTypes = []any{
 	(*UnusableHypervisor)(nil),    // 6: blixard.log.v1.UnusableHypervisor
 	(*UnusableDevice)(nil),        // 7: blixard.log.v1.UnusableDevice
 	(*DiskShortage)(nil),          // 8: blixard.log.v1.DiskShortage
-	(*Isolation)(nil),             // 9: blixard.log.v1.Isolation
-	(*KVM)(nil),                   // 10: blixard.log.v1.KVM
-	(*HypervisorFact)(nil),        // 11: blixard.log.v1.HypervisorFact
-	(*HostState)(nil),             // 12: blixard.log.v1.HostState
-	(*Shutdown)(nil),              // 13: blixard.log.v1.Shutdown
-	(*Node)(nil),                  // 14: blixard.log.v1.Node
-	(*Absence)(nil),               // 15: blixard.log.v1.Absence
-	(*Drain)(nil),                 // 16: blixard.log.v1.Drain
-	(*DrainMove)(nil),             // 17: blixard.log.v1.DrainMove
-	nil,                           // 18: blixard.log.v1.HostFacts.LabelsEntry
-	(*Device)(nil),                // 19: blixard.log.v1.Device
-	(v1.Hypervisor)(0),            // 20: blixard.v1.Hypervisor
-	(Capability)(0),               // 21: blixard.log.v1.Capability
-	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
-	(*VolumeReport)(nil),          // 23: blixard.log.v1.VolumeReport
-	(*HostNetwork)(nil),           // 24: blixard.log.v1.HostNetwork
-	(*Tags)(nil),                  // 25: blixard.log.v1.Tags
+	(*TrashPurge)(nil),            // 9: blixard.log.v1.TrashPurge
+	(*Isolation)(nil),             // 10: blixard.log.v1.Isolation
+	(*KVM)(nil),                   // 11: blixard.log.v1.KVM
+	(*HypervisorFact)(nil),        // 12: blixard.log.v1.HypervisorFact
+	(*HostState)(nil),             // 13: blixard.log.v1.HostState
+	(*Shutdown)(nil),              // 14: blixard.log.v1.Shutdown
+	(*Node)(nil),                  // 15: blixard.log.v1.Node
+	(*Absence)(nil),               // 16: blixard.log.v1.Absence
+	(*Drain)(nil),                 // 17: blixard.log.v1.Drain
+	(*DrainMove)(nil),             // 18: blixard.log.v1.DrainMove
+	nil,                           // 19: blixard.log.v1.HostFacts.LabelsEntry
+	(*Device)(nil),                // 20: blixard.log.v1.Device
+	(v1.Hypervisor)(0),            // 21: blixard.v1.Hypervisor
+	(Capability)(0),               // 22: blixard.log.v1.Capability
+	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(*VolumeReport)(nil),          // 24: blixard.log.v1.VolumeReport
+	(*HostNetwork)(nil),           // 25: blixard.log.v1.HostNetwork
+	(*Tags)(nil),                  // 26: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
-	11, // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
-	18, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
-	10, // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
-	19, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
+	12, // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
+	19, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
+	11, // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
+	20, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
 	7,  // 5: blixard.log.v1.HostFacts.unusable_devices:type_name -> blixard.log.v1.UnusableDevice
-	9,  // 6: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
+	10, // 6: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
 	8,  // 7: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
 	6,  // 8: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
 	5,  // 9: blixard.log.v1.HostFacts.cpu:type_name -> blixard.log.v1.HostCPU
-	20, // 10: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	19, // 11: blixard.log.v1.UnusableDevice.device:type_name -> blixard.log.v1.Device
-	20, // 12: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
-	21, // 13: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
-	0,  // 14: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
-	4,  // 15: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
-	3,  // 16: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
-	22, // 17: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	22, // 18: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
-	23, // 19: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
-	13, // 20: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	24, // 21: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
-	1,  // 22: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	12, // 23: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	22, // 24: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	16, // 25: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	25, // 26: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	15, // 27: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
-	22, // 28: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
-	22, // 29: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 30: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	9,  // 10: blixard.log.v1.HostFacts.purges:type_name -> blixard.log.v1.TrashPurge
+	21, // 11: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	20, // 12: blixard.log.v1.UnusableDevice.device:type_name -> blixard.log.v1.Device
+	21, // 13: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.v1.Hypervisor
+	22, // 14: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
+	0,  // 15: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
+	4,  // 16: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
+	3,  // 17: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
+	23, // 18: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
+	23, // 19: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
+	24, // 20: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	14, // 21: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
+	25, // 22: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
+	1,  // 23: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	13, // 24: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	23, // 25: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	17, // 26: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	26, // 27: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	16, // 28: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
+	23, // 29: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
+	23, // 30: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 31: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -2192,7 +2294,7 @@ func file_blixard_log_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_node_proto_rawDesc), len(file_blixard_log_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

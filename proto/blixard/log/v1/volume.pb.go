@@ -88,6 +88,7 @@ const (
 	// Not yet: the volume is from a StageVolumesOp.
 	VolumeRole_VOLUME_ROLE_STAGED VolumeRole = 1
 	// No longer: its owner has a new disk with that name. The volume is deleted when the guest has run with the new one.
+	// Without an owner, the volume is being deleted, and only hosts that don't respond still have its files.
 	VolumeRole_VOLUME_ROLE_REPLACED VolumeRole = 2
 )
 

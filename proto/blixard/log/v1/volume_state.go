@@ -18,6 +18,10 @@ func (v *ClusterVolume) IsStaged() bool { return v.GetRole() == VolumeRole_VOLUM
 // IsReplaced reports whether the volume has VOLUME_ROLE_REPLACED.
 func (v *ClusterVolume) IsReplaced() bool { return v.GetRole() == VolumeRole_VOLUME_ROLE_REPLACED }
 
+// IsNamed reports whether users know the volume by its name. An own disk is a part of its VM, a staged volume has no name
+// yet, and a replaced one has released it.
+func (v *ClusterVolume) IsNamed() bool { return v.GetOwner() == "" && !v.IsStaged() && !v.IsReplaced() }
+
 // SetBlank makes the volume pending until its host has created an empty file.
 func (v *ClusterVolume) SetBlank() { v.setPending(nil) }
 

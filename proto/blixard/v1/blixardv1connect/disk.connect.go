@@ -49,6 +49,9 @@ const (
 	// DiskServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the DiskService's
 	// DeleteOrphanedDisk RPC.
 	DiskServiceDeleteOrphanedDiskProcedure = "/blixard.v1.DiskService/DeleteOrphanedDisk"
+	// DiskServiceForecastTrashProcedure is the fully-qualified name of the DiskService's ForecastTrash
+	// RPC.
+	DiskServiceForecastTrashProcedure = "/blixard.v1.DiskService/ForecastTrash"
 )
 
 // DiskServiceClient is a client for the blixard.v1.DiskService service.
@@ -59,16 +62,20 @@ type DiskServiceClient interface {
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteVolumeRequest, v1.Volume], error)
-	// ListOrphanedDisks asks every host for its orphaned disks, or for its trash. The newest disk is last.
+	// ListOrphanedDisks asks every host for its orphaned disks, or for its trash. The newest entry is last.
+	// All copies of a deleted volume form one entry. So do those of an orphaned volume, if the newest copy is known.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
-	// GetOrphanedDisk returns one orphaned disk, or one in the trash.
+	// GetOrphanedDisk returns one orphaned disk, or one in the trash. For an entry with copies, it returns the copy that a restore takes.
+	// FAILED_PRECONDITION: no responding host has a copy of the entry that was in sync.
 	GetOrphanedDisk(context.Context, *v1.GetOrphanedDiskRequest) (*v1.OrphanedDisk, error)
 	// AdoptOrphanedDisk makes a new volume of an orphaned or deleted disk, on the host that has the disk. For an
 	// existing volume or disk, see RestoreService.RestoreDisk. Only admins may adopt or delete a disk in the trash.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.Volume, error)
-	// DeleteOrphanedDisk permanently deletes an orphaned disk, or one in the trash.
+	// DeleteOrphanedDisk permanently deletes an orphaned disk, or one in the trash. For an entry, it deletes the copies of all responding hosts.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error)
+	// ForecastTrash asks the hosts whether their trash could keep the persistent data of a deletion. It deletes nothing.
+	ForecastTrash(context.Context, *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error)
 }
 
 // NewDiskServiceClient constructs a client for the blixard.v1.DiskService service. By default, it
@@ -120,6 +127,13 @@ func NewDiskServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(diskServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		forecastTrash: connect.NewClient[v1.ForecastTrashRequest, v1.ForecastTrashResponse](
+			httpClient,
+			baseURL+DiskServiceForecastTrashProcedure,
+			connect.WithSchema(diskServiceMethods.ByName("ForecastTrash")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -131,6 +145,7 @@ type diskServiceClient struct {
 	getOrphanedDisk    *connect.Client[v1.GetOrphanedDiskRequest, v1.OrphanedDisk]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.Volume]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.OrphanedDisk]
+	forecastTrash      *connect.Client[v1.ForecastTrashRequest, v1.ForecastTrashResponse]
 }
 
 // ReadDisk calls blixard.v1.DiskService.ReadDisk.
@@ -179,6 +194,15 @@ func (c *diskServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.Dele
 	return nil, err
 }
 
+// ForecastTrash calls blixard.v1.DiskService.ForecastTrash.
+func (c *diskServiceClient) ForecastTrash(ctx context.Context, req *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error) {
+	response, err := c.forecastTrash.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // DiskServiceHandler is an implementation of the blixard.v1.DiskService service.
 type DiskServiceHandler interface {
 	// ReadDisk streams the content of a volume, or of a disk that belongs to a VM.
@@ -187,16 +211,20 @@ type DiskServiceHandler interface {
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
 	WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error)
-	// ListOrphanedDisks asks every host for its orphaned disks, or for its trash. The newest disk is last.
+	// ListOrphanedDisks asks every host for its orphaned disks, or for its trash. The newest entry is last.
+	// All copies of a deleted volume form one entry. So do those of an orphaned volume, if the newest copy is known.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
-	// GetOrphanedDisk returns one orphaned disk, or one in the trash.
+	// GetOrphanedDisk returns one orphaned disk, or one in the trash. For an entry with copies, it returns the copy that a restore takes.
+	// FAILED_PRECONDITION: no responding host has a copy of the entry that was in sync.
 	GetOrphanedDisk(context.Context, *v1.GetOrphanedDiskRequest) (*v1.OrphanedDisk, error)
 	// AdoptOrphanedDisk makes a new volume of an orphaned or deleted disk, on the host that has the disk. For an
 	// existing volume or disk, see RestoreService.RestoreDisk. Only admins may adopt or delete a disk in the trash.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.Volume, error)
-	// DeleteOrphanedDisk permanently deletes an orphaned disk, or one in the trash.
+	// DeleteOrphanedDisk permanently deletes an orphaned disk, or one in the trash. For an entry, it deletes the copies of all responding hosts.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error)
+	// ForecastTrash asks the hosts whether their trash could keep the persistent data of a deletion. It deletes nothing.
+	ForecastTrash(context.Context, *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error)
 }
 
 // NewDiskServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -244,6 +272,13 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(diskServiceMethods.ByName("DeleteOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
+	diskServiceForecastTrashHandler := connect.NewUnaryHandlerSimple(
+		DiskServiceForecastTrashProcedure,
+		svc.ForecastTrash,
+		connect.WithSchema(diskServiceMethods.ByName("ForecastTrash")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.DiskService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case DiskServiceReadDiskProcedure:
@@ -258,6 +293,8 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 			diskServiceAdoptOrphanedDiskHandler.ServeHTTP(w, r)
 		case DiskServiceDeleteOrphanedDiskProcedure:
 			diskServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
+		case DiskServiceForecastTrashProcedure:
+			diskServiceForecastTrashHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -289,4 +326,8 @@ func (UnimplementedDiskServiceHandler) AdoptOrphanedDisk(context.Context, *v1.Ad
 
 func (UnimplementedDiskServiceHandler) DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.OrphanedDisk, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.DeleteOrphanedDisk is not implemented"))
+}
+
+func (UnimplementedDiskServiceHandler) ForecastTrash(context.Context, *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ForecastTrash is not implemented"))
 }

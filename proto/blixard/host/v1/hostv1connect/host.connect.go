@@ -64,6 +64,9 @@ const (
 	// HostServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the HostService's
 	// DeleteOrphanedDisk RPC.
 	HostServiceDeleteOrphanedDiskProcedure = "/blixard.host.v1.HostService/DeleteOrphanedDisk"
+	// HostServiceForecastTrashProcedure is the fully-qualified name of the HostService's ForecastTrash
+	// RPC.
+	HostServiceForecastTrashProcedure = "/blixard.host.v1.HostService/ForecastTrash"
 	// HostServiceMeasureFilesProcedure is the fully-qualified name of the HostService's MeasureFiles
 	// RPC.
 	HostServiceMeasureFilesProcedure = "/blixard.host.v1.HostService/MeasureFiles"
@@ -135,6 +138,8 @@ type HostServiceClient interface {
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
+	// ForecastTrash tells which volumes the trash could not keep, if they were deleted now.
+	ForecastTrash(context.Context, *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error)
 	// MeasureFiles returns the sizes of the files of this node.
 	MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error)
 	// InspectImport measures and checks a path that is to become a disk.
@@ -261,6 +266,13 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		forecastTrash: connect.NewClient[v1.ForecastTrashRequest, v1.ForecastTrashResponse](
+			httpClient,
+			baseURL+HostServiceForecastTrashProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ForecastTrash")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		measureFiles: connect.NewClient[v1.MeasureFilesRequest, v1.MeasureFilesResponse](
 			httpClient,
 			baseURL+HostServiceMeasureFilesProcedure,
@@ -377,6 +389,7 @@ type hostServiceClient struct {
 	readOrphanedDisk   *connect.Client[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse]
+	forecastTrash      *connect.Client[v1.ForecastTrashRequest, v1.ForecastTrashResponse]
 	measureFiles       *connect.Client[v1.MeasureFilesRequest, v1.MeasureFilesResponse]
 	inspectImport      *connect.Client[v1.InspectImportRequest, v1.InspectImportResponse]
 	readMovingVolume   *connect.Client[v1.ReadMovingVolumeRequest, v1.Chunk]
@@ -477,6 +490,15 @@ func (c *hostServiceClient) AdoptOrphanedDisk(ctx context.Context, req *v1.Adopt
 // DeleteOrphanedDisk calls blixard.host.v1.HostService.DeleteOrphanedDisk.
 func (c *hostServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error) {
 	response, err := c.deleteOrphanedDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ForecastTrash calls blixard.host.v1.HostService.ForecastTrash.
+func (c *hostServiceClient) ForecastTrash(ctx context.Context, req *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error) {
+	response, err := c.forecastTrash.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -617,6 +639,8 @@ type HostServiceHandler interface {
 	AdoptOrphanedDisk(context.Context, *v1.AdoptOrphanedDiskRequest) (*v1.AdoptOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
+	// ForecastTrash tells which volumes the trash could not keep, if they were deleted now.
+	ForecastTrash(context.Context, *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error)
 	// MeasureFiles returns the sizes of the files of this node.
 	MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error)
 	// InspectImport measures and checks a path that is to become a disk.
@@ -737,6 +761,13 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceDeleteOrphanedDiskProcedure,
 		svc.DeleteOrphanedDisk,
 		connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceForecastTrashHandler := connect.NewUnaryHandlerSimple(
+		HostServiceForecastTrashProcedure,
+		svc.ForecastTrash,
+		connect.WithSchema(hostServiceMethods.ByName("ForecastTrash")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceMeasureFilesHandler := connect.NewUnaryHandlerSimple(
@@ -864,6 +895,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceAdoptOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceDeleteOrphanedDiskProcedure:
 			hostServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
+		case HostServiceForecastTrashProcedure:
+			hostServiceForecastTrashHandler.ServeHTTP(w, r)
 		case HostServiceMeasureFilesProcedure:
 			hostServiceMeasureFilesHandler.ServeHTTP(w, r)
 		case HostServiceInspectImportProcedure:
@@ -951,6 +984,10 @@ func (UnimplementedHostServiceHandler) AdoptOrphanedDisk(context.Context, *v1.Ad
 
 func (UnimplementedHostServiceHandler) DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.DeleteOrphanedDisk is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) ForecastTrash(context.Context, *v1.ForecastTrashRequest) (*v1.ForecastTrashResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ForecastTrash is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error) {

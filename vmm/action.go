@@ -223,7 +223,7 @@ type Report struct {
 	// Suspension is that of the live instance, as its shim has last announced it. The fields that describe the guest,
 	// such as Ready and Paused, keep their values while it is suspended.
 	Suspension shim.Suspension
-	// RunGeneration comes from the assignment that started the instance.
+	// RunGeneration comes from the assignment that started the instance. It is 0 if the host has lost its record.
 	RunGeneration uint32
 	// Restarts comes from the Start of the instance.
 	Restarts uint32

@@ -33,6 +33,7 @@ func (u *Unit) Plan(now int64, c Context) *Action {
 	u.starved = false
 	u.finished = false
 	u.dependencyWait.isAsking = false
+	u.assumeRunHasBegun()
 	u.recordExit(now)
 	u.updateFullVolumes()
 	u.forgetFailureOfEarlierTry()
@@ -258,6 +259,12 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 		// An action for the ended guest may hang. The cluster must not move the VM meanwhile, and so start it again.
 		u.finished = u.hasFinished()
 		return u.planCancelStart(now, c)
+	}
+
+	// The files are the only trace of the run: see lost_record.go.
+	if u.Seen.lacksRecord() && u.Want.GetSpec().GetOneOff() && u.hasFinished() {
+		u.finished = true
+		return nil
 	}
 
 	hasStaleFiles := u.Want == nil || !u.isCurrent()

@@ -314,8 +314,8 @@ func (tx *tx) deleteAfterEnd(vm *logv1.VM) {
 	status := vm.Status
 	wasStopped := !vm.Run && status.Phase == logv1.Phase_PHASE_STOPPED
 	hasEnded := record.HasFinished(vm) || wasStopped
-	hasStarted := status.Attempt > 0
-	if !hasStarted || !hasEnded {
+	mayHaveStarted := status.Attempt > 0 || vocab.ReasonOf(status) == vocab.Interrupted
+	if !mayHaveStarted || !hasEnded {
 		return
 	}
 

@@ -244,16 +244,18 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 		tx.putRecord(nodeKey(host.Id), host)
 	}
 
+	vm.Migration = nil
+
+	// A one-off may have begun since the state was saved, even if it had no host then.
+	if tx.interruptOneOff(vm, text.ClusterWasRestored.With()) {
+		tx.deleteAfterEnd(vm)
+	}
 	if vm.Deleting {
 		tx.dropVM(vm)
 		return
 	}
 
-	// A one-off may have begun since the state was saved, even if it had no host then.
-	tx.interruptOneOff(vm, text.ClusterWasRestored.With())
-
 	vm.Placement = nil
-	vm.Migration = nil
 	vm.CopyNodes = nil
 	vm.HostLoss = nil
 	vm.RestartMark = nil

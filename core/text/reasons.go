@@ -43,7 +43,7 @@ var (
 	HasLeftToMove       = define("HasLeftToMove", "the VM has left %[1]s, to start on another host", "")
 	HasLeftAfterFailure = define("HasLeftAfterFailure", "the VM has left %[1]s, where it did not start", "")
 	HasLeftForDrain     = define("HasLeftForDrain", "the VM has left %[1]s, which is being drained", "")
-	OneOffInterrupted   = define("OneOffInterrupted", "%[1]s; a one-off does not start again by itself", "")
+	OneOffInterrupted   = define("OneOffInterrupted", "%[1]s; a one-off does not start again by itself, whether or not it had begun", "")
 	HasNoHost           = define("HasNoHost", "the VM has no host yet", "")
 	HasOldCopy          = define("HasOldCopy", "has not yet deleted its old copy of the volume %[1]s", "")
 	HasOrphanedVolume   = define("HasOrphanedVolume", "has the orphaned disk %[2]s of %[1]s, which must be adopted or deleted first", "")

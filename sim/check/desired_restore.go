@@ -33,7 +33,7 @@ func checkRestoredDesiredState(w *world.World, saved, restored newest.Records) {
 func desiredStateOf(record proto.Message) proto.Message {
 	switch r := record.(type) {
 	case *logv1.VM:
-		if r.Deleting { // the VM may be gone at once
+		if isDeletedByRestore(r) {
 			return nil
 		}
 		return &logv1.VM{
@@ -99,15 +99,21 @@ func endsWithRestore(saved newest.Records, key string) bool {
 		return saved.Node(r.NodeId).GetLost()
 	case *logv1.History, *logv1.HostKey:
 		_, name, _ := strings.Cut(key, "/")
-		return saved.VM(name).GetDeleting()
+		return isDeletedByRestore(saved.VM(name))
 	}
 	return false
+}
+
+// isDeletedByRestore reports whether a saved VM, which may be nil, was being deleted, or is a temporary one-off that the restore ends.
+func isDeletedByRestore(vm *logv1.VM) bool {
+	isUnderWay := vm.GetRun() && vm.FinishedRun != vm.RunGeneration
+	return vm.GetDeleting() || (isUnderWay && vm.Spec.OneOff && vm.Spec.DeleteAfterEnd)
 }
 
 // goesWithDeletedVM reports whether a volume is deleted together with a VM that is being deleted.
 func goesWithDeletedVM(saved newest.Records, volume *logv1.ClusterVolume) bool {
 	return newest.Any(saved, func(vm *logv1.VM) bool {
-		if !vm.Deleting {
+		if !isDeletedByRestore(vm) {
 			return false
 		}
 		takesVolumes := vm.DeleteVolumes || vm.Spec.DeleteAfterEnd

@@ -30,6 +30,7 @@ var oneOffSituations = []Situation{
 	reaches(loseHostOfOneOff, sim.Config{}, clusterEndsOneOff),
 	reaches(moveOneOffOffline, sim.Config{}, clusterEndsOneOff),
 	reaches(restoreClusterWithOneOff, sim.Config{}, clusterEndsOneOff),
+	reaches(restoreClusterWithTemporaryOneOff, sim.Config{}, clusterEndsOneOff),
 	reaches(createOneOffBeforeRaise, atFirstVersion, "upgrades: a request needs a newer cluster version"),
 }
 
@@ -82,6 +83,16 @@ func moveOneOffOffline(s *sim.Story) {
 
 func restoreClusterWithOneOff(s *sim.Story) {
 	interruptOneOff(s, sim.OpenVM(), func(*world.Machine) { s.RestoreAfter(func() {}) })
+}
+
+func restoreClusterWithTemporaryOneOff(s *sim.Story) {
+	spec := asOneOff(sim.ImageVM())
+	spec.DeleteAfterEnd = true
+	s.MustDo(client.Create, "job", spec)
+	s.AwaitRunning("job")
+	s.RestoreAfter(func() {})
+	s.Wait(time.Minute)
+	require(s, "the one-off is deleted", s.Newest.VMs["job"] == nil)
 }
 
 func crashOneOff(s *sim.Story) {

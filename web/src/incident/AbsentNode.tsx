@@ -165,6 +165,8 @@ function explainWait(node: string, fate?: LossVM) {
       return `No responding host has the newest data, so one with a copy must return. 'blixard vm explain ${fate.vm}' shows the choices.`;
     case "Policy":
       return `The spec says to wait for ${node}, and no responding host has a copy of the data.`;
+    case "OneOff":
+      return `A one-off does not start again by itself. It continues only if ${node} has kept it. Otherwise, check its work before you start it again.`;
     case "Share":
       return `A shared directory is only on ${node}.`;
     default:

@@ -88,7 +88,9 @@ function Details({ vm }: { vm: VM }) {
     Size: kernelMemory > 0 ? `${sizeOf(vm)}, plus ${bytes(kernelMemory)} for its kernel and agent` : sizeOf(vm),
     Hypervisor: enumText(Hypervisor, status?.hypervisor).toLowerCase(),
     Health: healthOf(vm),
-    "Restart policy": enumText(RestartPolicy, spec?.restartPolicy || RestartPolicy.ALWAYS).toLowerCase(),
+    "Restart policy": spec?.oneOff
+      ? "never: a one-off does not start again by itself, even after a reboot"
+      : enumText(RestartPolicy, spec?.restartPolicy || RestartPolicy.ALWAYS).toLowerCase(),
     "Starts on this host": status?.startCount,
     "Last failure": failure && `${time(failure.time)}: ${sentence(failure.message)}`,
     Suspended:

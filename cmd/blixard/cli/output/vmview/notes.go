@@ -36,6 +36,13 @@ func StatusNotesWithPhase(vm *blixardv1.VM) (lines []string) {
 	return lines
 }
 
+func oneOffNotes(vm *blixardv1.VM) []string {
+	if !vm.GetEffectiveSpec().GetOneOff() {
+		return nil
+	}
+	return []string{"One-off: the VM boots at most once for each start, so it does not return after a reboot or the loss of its host"}
+}
+
 // statusNote is a line about the status of a VM. The label is one word, such as a reason, or empty.
 type statusNote struct{ label, text string }
 

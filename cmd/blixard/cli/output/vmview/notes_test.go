@@ -24,6 +24,15 @@ func nixVM(phase logv1.Phase, runs, has uint32, change ...func(*logv1.VM)) *logv
 	return v
 }
 
+func TestDetailsNameOneOff(t *testing.T) {
+	for _, isOneOff := range []bool{false, true} {
+		vm := &blixardv1.VM{Name: "job", EffectiveSpec: &blixardv1.VMSpec{OneOff: isOneOff}, Status: &blixardv1.VMStatus{}}
+		if notes := fmt.Sprint(Details(vm).Notes); strings.Contains(notes, "One-off") != isOneOff {
+			t.Errorf("with one_off %t, the notes are %s", isOneOff, notes)
+		}
+	}
+}
+
 func TestBuildNotes(t *testing.T) {
 	const up = logv1.Phase_PHASE_RUNNING
 	with := func(v *logv1.VM) {

@@ -54,6 +54,7 @@ func Details(vm *blixardv1.VM, more ...string) output.Table {
 	t.Notes = slices.Concat(
 		StatusNotes(vm),
 		more,
+		oneOffNotes(vm),
 		suspensionNotes(vm),
 		memoryNotes(vm),
 		buildNotes(vm),

@@ -109,36 +109,46 @@ func checkNoUnknown(m any) error {
 	return nil
 }
 
-// hideVariables is an interceptor that passes each answer through gate.HideVariables, so that no handler can omit that.
-type hideVariables struct{}
+// reduceAnswers is an interceptor that passes each answer through gate.Reduce, so that no handler can omit that.
+type reduceAnswers struct{}
 
-func (hideVariables) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (reduceAnswers) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		resp, err := next(ctx, req)
-		if err == nil {
-			gate.HideVariables(ctx, resp.Any())
+		if err != nil {
+			return nil, err
 		}
-		return resp, err
+		return reducedResponse{resp, gate.Reduce(ctx, req.Spec().Procedure, resp.Any().(proto.Message))}, nil
 	}
 }
 
-func (hideVariables) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+// reducedResponse is a response with another message.
+type reducedResponse struct {
+	connect.AnyResponse
+	message proto.Message
+}
+
+func (r reducedResponse) Any() any { return r.message }
+
+func (reduceAnswers) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
-func (hideVariables) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+func (reduceAnswers) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		return next(ctx, hidingStream{conn, ctx})
+		return next(ctx, reducingStream{conn, ctx})
 	}
 }
 
-// hidingStream is a stream that passes each answer through gate.HideVariables.
-type hidingStream struct {
+// reducingStream is a stream that passes each answer through gate.Reduce.
+type reducingStream struct {
 	connect.StreamingHandlerConn
 	ctx context.Context
 }
 
-func (c hidingStream) Send(m any) error {
-	gate.HideVariables(c.ctx, m)
+func (c reducingStream) Send(m any) error {
+	if answer, ok := m.(proto.Message); ok { // a nil message sends only the headers
+		m = gate.Reduce(c.ctx, c.Spec().Procedure, answer)
+	}
 	return c.StreamingHandlerConn.Send(m)
 }

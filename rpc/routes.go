@@ -64,7 +64,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 			requestLog{store: store, log: cfg.Log, onRequest: cfg.OnRequest, onStream: cfg.OnStream},
 			wireErrors{stopping},
 			rejectUnknown{},
-			hideVariables{},
+			reduceAnswers{},
 			auditExports{s.auditor},
 		),
 		refusePanics(cfg.Log),

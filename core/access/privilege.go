@@ -52,9 +52,9 @@ func guards(s Records, project, vm string, spec *blixardv1.VMSpec) bool {
 	return IsPrivileged(s, vm, vmspec.AsRequest(spec))
 }
 
-// HasGuardedVariables reports whether a resource of the API is a guarded VM, or a container or a snapshot of one. The
+// IsShownGuarded reports whether a resource of the API is a guarded VM, or a container or a snapshot of one. The
 // resource's own spec also counts, because the state may have changed since the resource was read.
-func HasGuardedVariables(s Records, resource any) bool {
+func IsShownGuarded(s Records, resource any) bool {
 	switch r := resource.(type) {
 	case *blixardv1.VM:
 		name, _ := bootspec.SplitName(r.Name)

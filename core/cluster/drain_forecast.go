@@ -259,7 +259,8 @@ func (f *drainForecast) notLiveClause(vm *logv1.VM, why string) string {
 	isToRun := vm.Run && !vm.Placement.GetHeld()
 	if why == "" && isToRun {
 		if hasFailedInDrain(f.node, vm) {
-			return "; its move has failed: " + vm.Migration.Message
+			// Viewers read this, and the cause may quote the spec.
+			return "; its move has failed, and 'blixard vm get " + vm.Name + "' shows why"
 		}
 		why, _ = f.state.whyNotLive(vm, "")
 	}

@@ -77,7 +77,7 @@ func TestDrainTriesOfflineMoveOnce(t *testing.T) {
 
 	s.wantVM("web", fields{"Migration.State": failed, "Placement.Node": "ant"})
 	s.wantNode("ant", fields{"Drain.Done": true})
-	wantOnlyMove(t, s.DrainProgress(s.node("ant")), stepStays, false, "its move has failed: for a reason")
+	wantOnlyMove(t, s.DrainProgress(s.node("ant")), stepStays, false, "its move has failed, and 'blixard vm get")
 }
 
 func TestFailedLiveMoveEndsInRestartOnlyWithConsent(t *testing.T) {

@@ -22,16 +22,15 @@ import (
 // for the placement, and the most important current condition. A deletion or an unresponsive host
 // replaces that reason. Failed starts on other hosts and a pending resize come last.
 func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.Error) {
-	return s.ExplainWithForecast(name, maxHosts, s.HostLossRisk)
-}
-
-// ExplainWithForecast is Explain with a forecast that may also count the other VMs of the host.
-func (s *State) ExplainWithForecast(name string, maxHosts int, forecast func(*logv1.VM) copies.Risk) (*logv1.Explanation, *logv1.Error) {
 	vm := s.VM(name)
 	if vm == nil {
 		return nil, noVM(name).Error
 	}
+	return s.ExplainWithForecast(vm, maxHosts, s.HostLossRisk), nil
+}
 
+// ExplainWithForecast is Explain for a VM's record, with a forecast that may also count the other VMs of the host.
+func (s *State) ExplainWithForecast(vm *logv1.VM, maxHosts int, forecast func(*logv1.VM) copies.Risk) *logv1.Explanation {
 	explanation := &logv1.Explanation{Vm: s.WithDerivedStatus(vm), Revision: s.Revision()}
 	need := s.vmNeed(vm)
 
@@ -70,7 +69,7 @@ func (s *State) ExplainWithForecast(name string, maxHosts int, forecast func(*lo
 	if refusal != nil && !vm.Deleting {
 		explanation.Summary += "; a start would be refused now: " + refusal.Error.Message
 	}
-	return explanation, nil
+	return explanation
 }
 
 // verdictOn returns whether a host could run a VM, with all reasons against it.

@@ -27,6 +27,8 @@ func checkLabel(field, key, value string) *logv1.Error {
 	switch {
 	case key == "":
 		return text.Invalid(field, text.LabelKeyMissing)
+	case value == HiddenValue:
+		return text.Invalid(field, text.ValueHidden, key)
 	case !isToken(key, maxLabel, labelRune):
 		return text.Invalid(field, text.LabelInvalid, key)
 	case value != "" && !isToken(value, maxLabel, labelRune):
@@ -46,8 +48,8 @@ const (
 const (
 	// RecordAnnotation has a rollout.Record as JSON.
 	RecordAnnotation = "blixard/deploy"
-	// BaselineAnnotation has hashes of the local files that a deploy has copied into a volume. It is hidden like
-	// the value of a variable, because a hash confirms the guess of a short file, such as a password.
+	// BaselineAnnotation has hashes of the local files that a deploy has copied into a volume. Only admins read
+	// it, because a hash confirms the guess of a short file, such as a password.
 	BaselineAnnotation = "blixard/baseline"
 	// ContainerAnnotation has the part of that record in which a container differs from its pod.
 	ContainerAnnotation = "blixard/container"
@@ -66,6 +68,9 @@ func ValidateAnnotations(field string, annotations map[string]string) *logv1.Err
 		}
 		if !isToken(key, maxAnnotationKey, visibleRune) {
 			return text.Invalid(field, text.AnnotationKeyInvalid, key)
+		}
+		if isHiddenAnnotation(key, annotations[key]) {
+			return text.Invalid(field, text.ValueHidden, key)
 		}
 		size += len(annotations[key])
 	}

@@ -19,9 +19,6 @@ const (
 	maxOwnerID      = 1<<31 - 1
 )
 
-// HiddenValue is what a caller who may not edit VMs reads as the value of each variable.
-const HiddenValue = "(hidden)"
-
 // ValidateSecret checks the name of a secret, and the size of its value.
 func ValidateSecret(name string, size int) *logv1.Error {
 	if err := ValidateName(name); err != nil {
@@ -38,21 +35,6 @@ func ValidateSecret(name string, size int) *logv1.Error {
 
 // checkVariables checks the variables that a user has written. A secret may replace a variable of an image.
 func checkVariables(s *blixardv1.VMSpec) *logv1.Error {
-	field := "spec.boot.program.env"
-	env := s.GetBoot().GetProgram().GetEnv()
-	if container := s.GetImage(); container != nil {
-		field = "spec.image.env"
-		env = container.Env
-	} else if process := s.GetProcess(); process != nil {
-		field = "spec.process.env"
-		env = process.Env
-	}
-	for _, name := range keysOf(env) {
-		if env[name] == HiddenValue {
-			return text.Invalid(field, text.ValueHidden, name)
-		}
-	}
-
 	for i, mount := range s.GetSecrets() {
 		variable := mount.GetVariable()
 		if _, isSet := s.GetImage().GetEnv()[variable]; isSet && variable != "" {

@@ -39,6 +39,9 @@ func TestSecretsNeedAnAgentAndPlacesOfTheirOwn(t *testing.T) {
 		{nixos + `secrets {secret: "a" variable: "A"}`, "spec.secrets[0].variable", text.SecretVariableNeedsProgram},
 		{nixos + `secrets {secret: "a" path: "/etc/a"}`, "spec.secrets[0].path", text.SecretPathNeedsProgram},
 		{`image {reference: "db" env {key: "A" value: "(hidden)"}}`, "spec.image.env", text.ValueHidden},
+		{`image {reference: "db" args: "(hidden)"}`, "spec.image.args[0]", text.ValueHidden},
+		{`pod {containers {name: "a" health {http {path: "(hidden)"}}}}`, "spec.pod.containers[0].health.http.path", text.ValueHidden},
+		{`flake {ref: "(hidden)"}`, "spec.flake.ref", text.ValueHidden},
 		{`process {argv: "/bin/true" env {key: "A" value: "(hidden)"}}`, "spec.process.env", text.ValueHidden},
 		{`boot {program {env {key: "A" value: "(hidden)"}}}`, "spec.boot.program.env", text.ValueHidden},
 	} {

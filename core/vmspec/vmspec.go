@@ -49,6 +49,10 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if spec == nil {
 		return text.Invalid("spec", text.SpecMissing)
 	}
+	if err := checkNothingHidden(spec.ProtoReflect()); err != nil {
+		err.Field = "spec." + err.Field
+		return err
+	}
 	// A flake chooses its own host name.
 	if spec.GetNixos() != nil && !isNixosHostName(name) {
 		return text.Invalid("name", text.NixosNameInvalid, name)

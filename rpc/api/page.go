@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
 )
 
 const (
@@ -61,7 +62,12 @@ func listPage[T proto.Message](
 	maxItems := cmp.Or(int(req.GetPageSize()), maxPage)
 	lastKey := after
 	bytes := 0
+	caller := gate.CallerOf(ctx)
 	each(view, after, func(key string, item T) bool {
+		if !caller.MaySelect(item, selectorOf(req)) {
+			return true
+		}
+
 		bytes += proto.Size(item)
 		isTooLarge := len(p.items) > 0 && bytes > maxMessageBytes // the first item always fits
 		if len(p.items) == maxItems || isTooLarge {
@@ -80,8 +86,13 @@ func validatePageRequest(req pageRequest) error {
 	if req.GetPageSize() > maxPage {
 		return apierr.Invalid("page_size", fmt.Sprintf("%d is too many", req.GetPageSize()), "use at most 1000, and follow next_page_token")
 	}
+	return apierr.From(vmspec.ValidateLabels("labels", selectorOf(req)))
+}
+
+// selectorOf returns the labels that each item of a list must have.
+func selectorOf(req pageRequest) map[string]string {
 	if filtered, ok := req.(interface{ GetLabels() map[string]string }); ok {
-		return apierr.From(vmspec.ValidateLabels("labels", filtered.GetLabels()))
+		return filtered.GetLabels()
 	}
 	return nil
 }

@@ -90,7 +90,9 @@ func (s secretService) ListSecrets(ctx context.Context, req *blixardv1.ListSecre
 
 	resp := &blixardv1.ListSecretsResponse{Revision: view.Revision()}
 	for r := range listed[*logv1.Secret](view, "", req.Labels) {
-		resp.Secrets = append(resp.Secrets, secretIn(view, r))
+		if gate.CallerOf(ctx).MaySelect(r, req.Labels) {
+			resp.Secrets = append(resp.Secrets, secretIn(view, r))
+		}
 	}
 	return resp, nil
 }

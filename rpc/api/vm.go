@@ -399,9 +399,9 @@ func (s vmService) ListVMGenerations(
 	}
 	out := &blixardv1.ListVMGenerationsResponse{Generations: generations}
 
-	// The answer does not name the VM, so gate.HideVariables can't decide this.
-	if (one.Project != "" || one.IsGuarded) && gate.Require(ctx, access.Deploy) != nil {
-		resource.HideVariables(out)
+	// The answer does not name the VM, so gate.Reduce can't decide this.
+	if gate.RequireWholeVM(ctx, one.Project, one.IsGuarded) != nil {
+		return resource.Reduce(out), nil
 	}
 	return out, nil
 }
@@ -413,16 +413,21 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 	if err != nil {
 		return nil, err
 	}
-	out, refusal := view.ExplainWithForecast(vm.Name, int(req.MaxHosts), s.survey.Forecast(ctx, view))
-	if refusal != nil {
-		return nil, apierr.From(refusal)
-	}
+	out := view.ExplainWithForecast(quotable(ctx, view, vm), int(req.MaxHosts), s.survey.Forecast(ctx, view))
 
 	verdicts := resource.Verdicts(out.GetVerdicts())
 	if record.NeedsHost(vm) {
 		addObstacleKeys(verdicts, view, vm)
 	}
 	return &blixardv1.ExplainVMResponse{Summary: withDiskNames(out.GetSummary(), view, out.Vm), Verdicts: verdicts, Ties: view.Ties(vm)}, nil
+}
+
+// quotable returns the record of a VM with only those messages that a sentence for the caller may quote.
+func quotable(ctx context.Context, view *cluster.State, vm *logv1.VM) *logv1.VM {
+	if gate.RequireWholeVM(ctx, vm.Project, access.IsGuarded(view, vm)) != nil {
+		return resource.WithoutCauses(vm)
+	}
+	return vm
 }
 
 // withDiskNames returns a text about a VM with VM/DISK in place of the volumes of its own disks.

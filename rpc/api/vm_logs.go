@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -113,6 +114,10 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 		return nil, nil, err
 	}
 	if err := apierr.From(record.CheckContainer(one.VM, container)); err != nil {
+		return nil, nil, err
+	}
+	// Nix quotes the lines of a module in which it finds an error.
+	if err := gate.RequireWholeVM(ctx, one.Project, one.IsGuarded); err != nil && req.Build {
 		return nil, nil, err
 	}
 	host := one.Node

@@ -12,8 +12,10 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/ctxtime"
 )
@@ -55,6 +57,7 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 		vm = view.WithDerivedStatus(vm)
 		whole := resource.VMIn(view, vm)
 		last = resource.Container(whole, container)
+		vm = quotable(ctx, view, vm)
 		isLagging := view.Revision() < req.Revision
 		awaitsCopies := req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(whole)
 		if !isLagging && !awaitsCopies {
@@ -73,7 +76,7 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 		if err != nil {
 			hasTimedOut := waiting.Err() != nil || errors.Is(err, context.DeadlineExceeded)
 			if hasTimedOut && ctx.Err() == nil {
-				return nil, errWaitTimedOut(last, timeout)
+				return nil, errWaitTimedOut(gate.Reduce(ctx, blixardv1connect.VMServiceWaitVMProcedure, last), timeout)
 			}
 			return nil, err
 		}

@@ -58,7 +58,7 @@ func (s watchService) streamWatch(ctx context.Context, req *blixardv1.WatchReque
 	after := req.Revision
 	var lastBeat time.Time
 	for {
-		step, err := newWatchStep(req, view, after)
+		step, err := newWatchStep(gate.CallerOf(ctx), req, view, after)
 		if err != nil {
 			return err
 		}
@@ -111,6 +111,7 @@ func validateWatch(req *blixardv1.WatchRequest) error {
 // watchStep collects the changes between two revisions, in messages of at most maxWatchItems
 // resources and about maxMessageBytes bytes.
 type watchStep struct {
+	caller     gate.Caller
 	request    *blixardv1.WatchRequest
 	after      uint64
 	messages   []*blixardv1.WatchResponse
@@ -122,14 +123,14 @@ type watchStep struct {
 }
 
 // newWatchStep returns the changes that a state has after a revision. Only the last message has the new revision.
-func newWatchStep(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (*watchStep, error) {
+func newWatchStep(caller gate.Caller, req *blixardv1.WatchRequest, view *cluster.State, after uint64) (*watchStep, error) {
 	changes, ok := deltaFor(req, view, after)
 	if !ok {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision",
 			fmt.Sprintf("some changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
 	}
 
-	step := &watchStep{request: req, after: after}
+	step := &watchStep{caller: caller, request: req, after: after}
 	step.startMessage()
 	step.addChanges(changes, view)
 	step.last.Revision = view.Revision()
@@ -227,7 +228,7 @@ func (w *watchStep) matches(r watchedResource) bool {
 			return false
 		}
 	}
-	return matchesLabels(labels, w.request.Labels)
+	return matchesLabels(labels, w.request.Labels) && w.caller.MaySelect(r, w.request.Labels)
 }
 
 // mayHaveMatched reports whether the client may have received a resource that does not match now.
@@ -298,8 +299,7 @@ type jsonLines struct {
 }
 
 func (j *jsonLines) send(message *blixardv1.WatchResponse) error {
-	gate.HideVariables(j.request.Context(), message)
-	line, err := marshalJSON(message)
+	line, err := marshalJSON(gate.Reduce(j.request.Context(), gate.WatchPath, message))
 	if err != nil {
 		return err
 	}

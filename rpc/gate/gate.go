@@ -31,7 +31,7 @@ type Gate struct {
 	VerifyTicket func(signed, cluster string, generation uint64) (ticket []byte, signer string, ok bool)
 	// Now is the wall clock, by which tokens end.
 	Now func() time.Time
-	// ReadGuards returns the state by which HideVariables decides. The simulator records it apart from a handler's reads.
+	// ReadGuards returns the state by which Reduce decides. The simulator records it apart from a handler's reads.
 	ReadGuards func(context.Context) (*cluster.State, error)
 
 	store backend.Store

@@ -2,4 +2,6 @@
 //
 // Records change between versions, but other programs depend on resources. So resources contain no
 // internals, such as epochs, incarnations or logged times.
+//
+// A caller who may not change a resource gets it reduced (reduce.go): its text is hidden, except in the fields of listed.go.
 package resource

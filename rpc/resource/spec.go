@@ -8,8 +8,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Spec returns a spec of the state for an answer.
-// The result is a deep copy, because HideVariables changes answers.
+// Spec returns a deep copy of a spec of the state, for an answer.
 func Spec(stored *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if stored == nil {
 		return nil

@@ -41,7 +41,7 @@ func (ck *apiChecker) checkRead(call *frontend.Call) {
 		return
 	}
 	if records, isList := requestedList(call.Handler.State, call.Request); isList {
-		ck.checkPage(call, records)
+		ck.checkPage(call, selectable(call, records))
 	}
 }
 
@@ -204,7 +204,7 @@ func wrongWatch(call *frontend.Call, request *blixardv1.WatchRequest) string {
 	matches := func(vm *logv1.VM) bool {
 		return passesFilter(vm.Name, request.Name) && passesFilter(vm.Placement.GetNode(), request.Node)
 	}
-	changed := selectRecords(slices.Values(delta.VMs), request.Labels, matches)
+	changed := selectable(call, selectRecords(slices.Values(delta.VMs), request.Labels, matches))
 	if len(answer.Vms) != len(changed) || answer.Revision != state.Revision() {
 		return fmt.Sprintf("the watch has %d VMs at %d, want %d at %d", len(answer.Vms), answer.Revision, len(changed), state.Revision())
 	}

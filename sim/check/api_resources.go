@@ -24,8 +24,11 @@ var derivedFields = map[string]bool{
 	"VMStatus.health": true, "VolumeSpec.copies": true, "NodeSpec.demoted": true, "Node.labels": true,
 }
 
-// fieldsWithVariables differ from their records for a caller that may not read variables.
-var fieldsWithVariables = []string{"VM.effective_spec", "SnapshotSpec.vm_spec", "ContainerConfig.env"}
+// unlistedFields differ from their records for a caller that gets a resource reduced, and so do annotations and a project's labels.
+var unlistedFields = []string{
+	"VM.effective_spec", "SnapshotSpec.vm_spec", "ContainerConfig.env", "ContainerConfig.entrypoint",
+	"ContainerConfig.command", "ContainerConfig.working_dir", "ContainerConfig.health",
+}
 
 // A comparison finds the first difference between a resource in an answer and its record.
 type comparison struct {
@@ -87,7 +90,8 @@ func expectField[T comparable](c *comparison, field string, got, want T) {
 // namesakes compares the fields that both messages have. Records have codes in place of sentences, so messages are left out.
 func (c *comparison) namesakes(shown, stored proto.Message) {
 	c.difference = cmp.Or(c.difference, public.Difference(shown, stored, func(field string) bool {
-		isHidden := c.hidesVariables && slices.Contains(fieldsWithVariables, field)
+		isUnlistedTag := strings.HasSuffix(field, ".annotations") || (strings.HasSuffix(field, ".labels") && isOfProject(shown))
+		isHidden := c.hidesVariables && (isUnlistedTag || slices.Contains(unlistedFields, field))
 		return isHidden || derivedFields[field] || strings.HasSuffix(field, "message")
 	}))
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/access"
@@ -144,9 +145,23 @@ func (ck *apiChecker) checkRecentRights(server *world.Machine, state *cluster.St
 	}
 }
 
-// hidesVariables reports whether a role must not read the variables of a resource (docs/spec/secrets.md).
+func isOfProject(resource any) bool {
+	owned, ok := resource.(interface{ GetProject() string })
+	return ok && owned.GetProject() != ""
+}
+
+// selectable returns the records that the labels of a request may select. Only admins read the labels of projects.
+func selectable(call *frontend.Call, records []proto.Message) []proto.Message {
+	request, ok := call.Request.(interface{ GetLabels() map[string]string })
+	if !ok || len(request.GetLabels()) == 0 || principalOf(call).Role == adminRole {
+		return records
+	}
+	return slices.DeleteFunc(records, func(stored proto.Message) bool { return isOfProject(stored) })
+}
+
+// hidesVariables reports whether a role must not read the variables of a resource (docs/spec/security.md).
 func hidesVariables(role logv1.Role, resource any) bool {
-	if owned, ok := resource.(interface{ GetProject() string }); ok && owned.GetProject() != "" {
+	if isOfProject(resource) {
 		return role < adminRole
 	}
 	if spec, ok := resource.(*blixardv1.VMSpec); ok && reachesHost(spec) {
@@ -169,7 +184,7 @@ func isShownGuarded(call *frontend.Call, resource any) bool {
 		}
 		reach := hostReach{Records: newest.RecordsOf(state)}
 		reach.addVMs(isOwner)
-		return reach.guards(project, vm, spec) || reach.certain || (reach.possible && access.HasGuardedVariables(state, resource))
+		return reach.guards(project, vm, spec) || reach.certain || (reach.possible && access.IsShownGuarded(state, resource))
 	}
 
 	switch r := resource.(type) {

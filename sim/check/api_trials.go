@@ -216,6 +216,7 @@ func (t *apiTrial) tryPages(request proto.Message) {
 	t.checkCall(call, t.state)
 
 	rest, _ := requestedList(t.state(), request)
+	rest = selectable(call, rest)
 	for page := 1; page < maxPages && nextPageOf(call.Answer) != "" && !t.IsOver(); page++ {
 		rest = rest[itemsOf(call.Answer).Len():]
 		public.Set(request, "page_token", nextPageOf(call.Answer))

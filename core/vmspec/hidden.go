@@ -10,14 +10,23 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // HiddenValue is what a caller reads in place of a text that its role may not read. No spec, label or annotation may have
 // this value, so that writing back such an answer can't replace a password.
 const HiddenValue = "(hidden)"
 
-// checkNothingHidden returns an error for the first field in a message that has HiddenValue, at any depth.
-func checkNothingHidden(m protoreflect.Message) *logv1.Error {
+// CheckNothingHidden returns an error for the first field in a spec that has HiddenValue, at any depth.
+func CheckNothingHidden(spec *blixardv1.VMSpec) *logv1.Error {
+	err := checkMessageNotHidden(spec.ProtoReflect())
+	if err != nil {
+		err.Field = "spec." + err.Field
+	}
+	return err
+}
+
+func checkMessageNotHidden(m protoreflect.Message) *logv1.Error {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		field := fields.Get(i)
@@ -70,7 +79,7 @@ func checkValueNotHidden(field protoreflect.FieldDescriptor, value protoreflect.
 		return nil
 	}
 
-	err := checkNothingHidden(value.Message())
+	err := checkMessageNotHidden(value.Message())
 	if err != nil {
 		err.Field = "." + err.Field
 	}

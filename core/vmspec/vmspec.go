@@ -49,8 +49,7 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if spec == nil {
 		return text.Invalid("spec", text.SpecMissing)
 	}
-	if err := checkNothingHidden(spec.ProtoReflect()); err != nil {
-		err.Field = "spec." + err.Field
+	if err := CheckNothingHidden(spec); err != nil {
 		return err
 	}
 	// A flake chooses its own host name.

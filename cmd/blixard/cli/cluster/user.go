@@ -30,7 +30,7 @@ type userInviteCmd struct {
 }
 
 func (*userInviteCmd) Help() string {
-	return "A viewer reads specs, logs and events. An operator also starts, stops and moves VMs. " +
+	return "A viewer reads resources, logs and events, but no commands or variables. An operator also starts, stops and moves VMs. " +
 		"An editor also creates, changes and enters VMs that belong to no project. An admin may do everything, including deploys.\n\n" +
 		"A role applies to the whole cluster, and can't be limited to one project."
 }

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"connectrpc.com/connect"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/ctxtime"
@@ -54,6 +56,9 @@ func (b *buildLines) readLog(ctx context.Context, cli *Client, name string) {
 		lines := strings.Split(unfinished+string(stream.Msg().GetData()), "\n")
 		unfinished = output.Shorten(lines[len(lines)-1], maxUnfinishedLine)
 		b.recordLast(lines)
+	}
+	if connect.CodeOf(stream.Err()) == connect.CodePermissionDenied { // an operator waits without the log
+		b.cancel()
 	}
 }
 

@@ -67,10 +67,8 @@ func (c *updateCmd) Run(cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	if vm.Project != "" { // an editor's copy of the spec has hidden variables, and would be refused for those
-		if err := cli.Require(access.Deploy); err != nil {
-			return err
-		}
+	if err := requireWholeSpec(cli, vm); err != nil {
+		return err
 	}
 	d, err := c.draftFromFlags(vm)
 	if err != nil {
@@ -83,6 +81,22 @@ func (c *updateCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 	return withVolumes(cli, d, c.DryRun, func() error { return c.updateAll(cli, []*draft.VM{d}) })
+}
+
+// requireWholeSpec returns the right that a user lacks who has read a spec with hidden values. The update would
+// otherwise be refused for those values.
+func requireWholeSpec(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	if vm.Project != "" {
+		return cli.Require(access.Deploy)
+	}
+	if vmspec.CheckNothingHidden(vm.Spec) == nil {
+		return nil
+	}
+
+	if err := cli.Require(access.Edit); err != nil {
+		return err
+	}
+	return cli.Require(access.ReachHost)
 }
 
 // readDrafts returns the specs in the files of -f, or nil if flags describe the change.

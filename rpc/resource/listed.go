@@ -100,6 +100,8 @@ var listedFields = listFields(map[string]string{
 	"ListVolumesResponse":       "next_page_token",
 	"OrphanedVolume":            "id name node",
 	"OrphanedDisk":              "id node vm vm_uid disk reason path",
+	"OrphanedCopy":              "id node path",
+	"TrashForecast":             "disk nodes",
 	"ListOrphanedDisksResponse": "unreachable_nodes",
 	"NodeSpace":                 "node problem",
 	"SpaceUsage":                "advice",
@@ -145,7 +147,7 @@ var listedFields = listFields(map[string]string{
 	// The cluster.
 	"Cluster":             "id",
 	"ClusterStatus":       "node leader message version state_hash reached_hosts rehearsal backups",
-	"Event":               "type vm vm_uid node principal",
+	"Event":               "type vm vm_uid node principal advice",
 	"ListEventsResponse":  "next_page_token",
 	"Alert":               "type subject advice",
 	"Removal":             "name uid",

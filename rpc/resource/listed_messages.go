@@ -42,6 +42,7 @@ var listedEvents = []vocab.EventType{
 	vocab.EventDiskFound, vocab.EventDisksReplaced, vocab.EventDisksOrphaned, vocab.EventDisksGivenUp, vocab.EventShareGivenUp,
 	vocab.EventPathImported, vocab.EventSnapshotRequested, vocab.EventSnapshotTaken, vocab.EventSnapshotFailed,
 	vocab.EventSnapshotDeleted, vocab.EventRestoreRequested, vocab.EventRestoreLost, vocab.EventDataRestored, vocab.EventVMRestored,
+	vocab.EventTrashPurged,
 	vocab.EventVolumeCreated, vocab.EventVolumeProvisioned, vocab.EventVolumeGrown, vocab.EventVolumeMoved, vocab.EventVolumeFailed,
 	vocab.EventVolumeLost, vocab.EventVolumeDeleted, vocab.EventVolumeFound, vocab.EventVolumeAccepted, vocab.EventCopyPlanned,
 	vocab.EventCopyStalled, vocab.EventCopyAdded, vocab.EventCopyDropped, vocab.EventCopyPromoted, vocab.EventCopyFailed,

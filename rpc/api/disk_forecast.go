@@ -92,22 +92,33 @@ func (s diskService) forecastPurges(ctx context.Context, view *cluster.State, de
 
 // forecastOf returns the outcome of one deletion. purged is the result of forecastPurges.
 func forecastOf(view *cluster.State, deletion cluster.PlannedDeletion, purged map[uint64][]string) *blixardv1.TrashForecast {
-	forecast := &blixardv1.TrashForecast{Disk: view.ShownVolumeName(deletion.Volume)}
+	var keeping, purging, silent []string
 	for host, file := range deletion.Files {
 		isInSync := file.Deletion.Cause == logv1.DeletionCause_DELETION_CAUSE_REQUESTED && !file.Deletion.Outdated
 		if !isInSync || view.Node(host) == nil {
 			continue
 		}
-		forecast.Nodes = append(forecast.Nodes, view.Node(host).Name)
 
+		name := view.Node(host).Name
 		uids, hasAnswered := purged[host]
 		switch {
 		case !hasAnswered:
-		case !slices.Contains(uids, file.Uid):
-			forecast.Outcome = blixardv1.TrashOutcome_TRASH_OUTCOME_KEPT
-		case forecast.Outcome != blixardv1.TrashOutcome_TRASH_OUTCOME_KEPT:
-			forecast.Outcome = blixardv1.TrashOutcome_TRASH_OUTCOME_PURGED
+			silent = append(silent, name)
+		case slices.Contains(uids, file.Uid):
+			purging = append(purging, name)
+		default:
+			keeping = append(keeping, name)
 		}
+	}
+
+	forecast := &blixardv1.TrashForecast{Disk: view.ShownVolumeName(deletion.Volume), Nodes: silent}
+	switch {
+	case len(keeping) > 0:
+		forecast.Outcome = blixardv1.TrashOutcome_TRASH_OUTCOME_KEPT
+		forecast.Nodes = keeping
+	case len(purging) > 0:
+		forecast.Outcome = blixardv1.TrashOutcome_TRASH_OUTCOME_PURGED
+		forecast.Nodes = purging
 	}
 	slices.Sort(forecast.Nodes)
 	return forecast

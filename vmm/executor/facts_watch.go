@@ -20,7 +20,8 @@ const maxLinks = 64
 func (h *Host) watchFacts() {
 	h.runEvery(spaceCheckInterval, func() {
 		h.orphans.SweepTrash(h.hasShortage())
-		h.updateFacts(func(facts *logv1.HostFacts) { facts.Purges = h.orphans.Purges() })
+		purges := h.orphans.Purges() // may wait for the disk, which must not hold up the report of a hang
+		h.updateFacts(func(facts *logv1.HostFacts) { facts.Purges = purges })
 		h.updateFacts(h.measureShortage)
 		h.updateFacts(h.findLinks)
 	})

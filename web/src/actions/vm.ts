@@ -24,6 +24,7 @@ import { vmURL } from "../state/route";
 import { MiB } from "../text/format";
 import { flag } from "../text/shell";
 import { action, identity, type Action, type Field } from "./action";
+import { trashForecast } from "./trash";
 
 const restartField: Field = { label: "Restart the VM now", type: "checkbox" };
 
@@ -193,9 +194,9 @@ const remove = (vm: VM) =>
     object: vm.name,
     role: editorOf(vm),
     effect: vm.spec?.deleteAfterEnd
-      ? "The VM is deleted. Its unnamed volumes and its disks, except a temporary writable layer, go to the trash, " +
-        "which 'blixard disk list --trash' shows."
-      : "The VM is deleted, and its disks go to the trash, which 'blixard disk list --trash' shows. Volumes are kept.",
+      ? "The VM is deleted, with its disks and its unnamed volumes."
+      : "The VM is deleted, with its disks. Volumes are kept.",
+    ...trashForecast({ vms: [vm.name] }),
     destroys: vm.name,
     command: () => ["vm", "delete", vm.name],
     async run() {

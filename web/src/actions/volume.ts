@@ -10,6 +10,7 @@ import { useQuery } from "../state/query";
 import { GiB } from "../text/format";
 import { flag } from "../text/shell";
 import { action, identity } from "./action";
+import { trashForecast } from "./trash";
 
 export const listVolumes = (options: CallOptions, measure = false) =>
   allPages(
@@ -70,7 +71,8 @@ export function volumeActions(volume: Volume) {
   const remove = action({
     ...common,
     verb: "Delete",
-    effect: "The volume and all its copies go to the trash, which 'blixard disk list --trash' shows.",
+    effect: "The volume and all its copies are deleted.",
+    ...trashForecast({ volumes: [volume.name] }),
     destroys: volume.name,
     command: () => ["volume", "delete", volume.name],
     run: () => api.volume.deleteVolume(identity(volume)),
@@ -79,13 +81,13 @@ export function volumeActions(volume: Volume) {
   return [phase !== VolumePhase.LOST && grow, !usersOf(volume).length && remove];
 }
 
-export const deleteOrphan = ({ id, node, disk }: OrphanedDisk) =>
+export const deleteOrphan = ({ id, node, disk, copies }: OrphanedDisk) =>
   action({
     verb: "Delete",
-    object: `the orphaned disk ${disk} on ${node}`,
+    object: `the orphaned disk ${disk} on ${copies.map((copy) => copy.node).join(" and ") || node}`,
     role: Role.ADMIN, // the list does not show whether the disk belonged to a project
     effect: "These data are deleted permanently. A volume with the same name is not affected.",
     destroys: disk || id,
-    command: () => ["disk", "purge", `${node}/${id}`],
+    command: () => ["disk", "purge", copies.length ? id : `${node}/${id}`],
     run: () => api.disk.deleteOrphanedDisk({ id, node }),
   });

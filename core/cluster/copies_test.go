@@ -505,9 +505,8 @@ func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, CopyCount: 2}})
 	s.runHosts()
 	mirror := s.Node(s.Volume("spare").Copies[0].NodeId)
-	s.fence(mirror.Name, epochFenced)
 	s.accept(&logv1.DeleteVolumeOp{Name: "spare"})
-	s.runHosts()
+	s.reportVolumes("cat")
 	wantEqual(t, s.Volume("spare").Status.Message, text.CopiesToDelete.With(mirror.Name))
 }
 

@@ -579,7 +579,7 @@ func TestDeletedVolumeFreesItsSpace(t *testing.T) {
 	wantProto(t, v.Status, &logv1.VolumeStatus{Phase: volumeDeleting, Message: text.HostIsDeletingIt.With("bee")})
 	s.wantDesired("bee", s.index, &logv1.DesiredVolume{
 		Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000,
-		Remove: true, Deletion: &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_REQUESTED, KeepMs: dayMs},
+		Remove: true, Deletion: &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_REQUESTED, KeepMs: dayMs, Time: s.wallTime()},
 	})
 	wantProto(t, s.ignore(&logv1.DeleteVolumeOp{Name: "data"}).GetVolume(), v)
 	s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeDeleting, "data")

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -84,7 +85,7 @@ func (s *State) misfitAddresses() (list []Misfit) {
 		list = append(list, Misfit{
 			Subject: "address/" + floating.Address,
 			Message: message,
-			Advice:  "add another one with 'blixard address create ADDRESS', and run 'blixard address delete " + floating.Address + "'",
+			Advice:  "add another one with 'blixard address create ADDRESS', and run 'blixard address delete " + advice.Word(floating.Address) + "'",
 		})
 	}
 	return list

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -239,7 +240,7 @@ func (e *evaluation) prefersHosted(name string, entries map[string]topLevel) (bo
 	refuse := func(origin, other string) (bool, error) {
 		return false, &Error{
 			What: fmt.Sprintf("the VM %s was deployed from %s, and the flake has another VM with the same name in %s", name, origin, other),
-			Next: fmt.Sprintf("add --skip %s; if it is the same VM, run 'blixard vm update %[1]s --flake FLAKE#%s'", name, other),
+			Next: fmt.Sprintf("add --skip %s; if it is the same VM, run 'blixard vm update %[1]s --flake %s'", name, advice.Word("FLAKE#"+other)),
 		}
 	}
 
@@ -273,12 +274,12 @@ func (e *evaluation) chooseHost(name string, hosts []string) (string, error) {
 		return "", &Error{
 			What: fmt.Sprintf("the VM %s was deployed from the host %s of the flake, and %s has a VM with the same name", name, earlier, hosts[0]),
 			Next: fmt.Sprintf("add --skip %s; 'blixard vm create OTHER-NAME --flake FLAKE#%s' adds that VM; "+
-				"if it is the same VM, run 'blixard vm update %[1]s --flake FLAKE#%[2]s'", name, attributeOf(hostedPath(hosts[0], name))),
+				"if it is the same VM, run 'blixard vm update %[1]s --flake %[2]s'", name, advice.Word("FLAKE#"+attributeOf(hostedPath(hosts[0], name)))),
 		}
 	case len(hosts) > 1:
 		return "", &Error{
 			What: severalHosts(name, hosts),
-			Next: fmt.Sprintf("deploy the VMs of one host with 'blixard deploy FLAKE#%s', or add --skip %s", hosts[0], name),
+			Next: fmt.Sprintf("deploy the VMs of one host with 'blixard deploy %s', or add --skip %s", advice.Word("FLAKE#"+hosts[0]), advice.Word(name)),
 		}
 	}
 	return hosts[0], nil

@@ -3,11 +3,11 @@ package eval
 import (
 	"context"
 	_ "embed"
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // lockFile has the parts of a flake.lock that show where its inputs are. Nodes includes the inputs of inputs.
@@ -122,7 +122,7 @@ func needsNewLock(err error) bool {
 func lockError(ref string) error {
 	next := "run 'nix flake lock' in a copy of the flake, and publish the flake.lock"
 	if _, isLocal := nixflake.ParseLocalRef(ref); isLocal {
-		next = fmt.Sprintf("run 'nix flake lock %q'", ref)
+		next = "run " + advice.Command{"nix", "flake", "lock", ref}.Quoted()
 	}
 	return &Error{What: "the flake.lock of " + ref + " is missing or outdated, and Blixard does not write it", Next: next}
 }

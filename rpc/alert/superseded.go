@@ -2,6 +2,7 @@ package alert
 
 import (
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -14,7 +15,7 @@ func OfSuperseded(id core.Identity, restoredServer string) *blixardv1.WebhookMes
 			Subject: "node/" + id.Name,
 			Message: id.Name + " shuts down its VMs, because its cluster was restored from a backup at " + restoredServer,
 			Advice: "to keep this cluster, switch that machine off and follow 'blixard cluster status' on each node; " +
-				"to join the restored one, run 'blixard cluster rejoin " + restoredServer + "'",
+				"to join the restored one, run 'blixard cluster rejoin " + advice.Word(restoredServer) + "'",
 		}},
 	}
 	message.Text = describe(message)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
@@ -43,7 +44,7 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 		if isOurServer && subject.Generation > self.Generation {
 			status.Message = fmt.Sprintf("The cluster was restored, and %s belongs to the new one. Run 'blixard cluster rejoin %s' on %s. "+
 				"A machine that joined after the backup runs the line from 'blixard node invite' instead.",
-				responding[i].Name, responding[i].Address, self.Name)
+				responding[i].Name, advice.Word(responding[i].Address), self.Name)
 			return
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -194,7 +195,7 @@ func (s clusterService) ConfirmClusterOff(
 	if responding := s.membership.UnrestoredNodes(ctx, view); len(responding) > 0 {
 		address := view.Node(s.store.Identity().ID).GetAddress()
 		return nil, apierr.FailedPrecondition("the old cluster is not off: "+strings.Join(responding, "; "),
-			"run 'blixard cluster rejoin "+address+"' there, or switch the machine off; then repeat the command")
+			"run 'blixard cluster rejoin "+advice.Word(address)+"' there, or switch the machine off; then repeat the command")
 	}
 	if req.ValidateOnly {
 		return &blixardv1.ConfirmClusterOffResponse{}, nil

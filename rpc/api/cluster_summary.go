@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 )
@@ -107,7 +108,7 @@ func takeCensus(leaderID uint64, nodes []*logv1.Node) census {
 func describeQuorum(c census) string {
 	third := thirdServer
 	if c.promotable != "" {
-		third = fmt.Sprintf("'blixard node promote %s' adds a third.", c.promotable)
+		third = fmt.Sprintf("'blixard node promote %s' adds a third.", advice.Word(c.promotable))
 	}
 	halfAreAbsent := len(c.absent) > 0 && 2*len(c.absent) >= c.voters
 

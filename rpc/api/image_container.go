@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -86,7 +87,7 @@ func (s imageService) pullImage(
 		return s.reuseImage(ctx, view, old, reference, req.Purpose)
 	}
 	if req.Policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
-		return nil, apierr.NotFound("the cluster does not have the image "+req.Reference, "pull it: 'blixard image pull "+req.Reference+"'")
+		return nil, apierr.NotFound("the cluster does not have the image "+req.Reference, "pull it: 'blixard image pull "+advice.Word(req.Reference)+"'")
 	}
 	if err := s.ensureKernel(ctx, progress.reportStep); err != nil {
 		return nil, err

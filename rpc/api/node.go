@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -178,7 +179,7 @@ func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.Updat
 		if fromFlag && !isOverridden {
 			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, path,
 				fmt.Sprintf("the label %s of node %s cannot be removed: the node was started with --label %s=%s", key, req.Name, key, value),
-				fmt.Sprintf("restart the node without this label, or change its value: blixard node label %s %s=VALUE", req.Name, key))
+				fmt.Sprintf("restart the node without this label, or change its value: blixard node label %s %s=VALUE", req.Name, advice.Word(key)))
 		}
 	}
 	return nil

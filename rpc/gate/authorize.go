@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -187,7 +188,7 @@ func adviseLocalUser(refusal *logv1.Error, caller Caller, right access.Right) *l
 	return &logv1.Error{
 		Code:    refusal.Code,
 		Message: refusal.Message,
-		Advice:  fmt.Sprintf("%s 'blixard user update %s --role %s'", who, caller.Name, record.DescribeRole(role)),
+		Advice:  fmt.Sprintf("%s 'blixard user update %s --role %s'", who, advice.Word(caller.Name), advice.Word(record.DescribeRole(role))),
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -116,7 +117,7 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM) error {
 	for node := range view.Nodes {
 		if node.Id != self {
 			return apierr.FailedPrecondition("the VM is not on this machine, which has the shared files",
-				fmt.Sprintf("run 'blixard vm migrate %s --to %s' first", cmp.Or(vm.GetName(), "NAME"), view.Node(self).GetName()))
+				fmt.Sprintf("run 'blixard vm migrate %s --to %s' first", advice.Word(cmp.Or(vm.GetName(), "NAME")), view.Node(self).GetName()))
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
@@ -112,9 +113,9 @@ func (v *vm) checkCopiedVersion(ctx context.Context, assignment *logv1.Assignmen
 	}
 
 	// The cluster may count the originals as outdated, because it does not know that the guest has never booted.
-	flags := "--reuse-original " + copied.Named
+	flags := advice.Command{"--reuse-original", copied.Named}
 	for _, imported := range bootspec.Imports(assignment.Spec) {
-		flags += " --reuse-original " + imported.Origin.Source
+		flags = flags.With("--reuse-original", imported.Origin.Source)
 	}
 	refusal := func(path string) error {
 		return fmt.Errorf("%s has changed since it was copied, so the VM would start with outdated data; "+

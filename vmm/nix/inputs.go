@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/network/egress"
 )
 
@@ -72,7 +73,7 @@ var otherDenial = regexp.MustCompile(`['"]/nix(/(store|var)\b[^'"]*)?['"]: Permi
 // that the proxy has refused, or "".
 func explainConfinement(err error, refused string) error {
 	if refused != "" {
-		return fmt.Errorf("this host does not allow the internal address %[1]s (serve --allow-input %[1]s): %[2]w", refused, err)
+		return fmt.Errorf("this host does not allow the internal address %[1]s (serve --allow-input %[1]s): %[2]w", advice.Word(refused), err)
 	}
 
 	output := otherDenial.ReplaceAllString(err.Error(), "")

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/nixflake/nixstore"
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // errDamaged means that a path does not have its content, and that only an admin can remove it.
@@ -66,7 +67,7 @@ func (b *Builder) removeDamaged(ctx context.Context, damaged []string) error {
 	}
 	if err != nil {
 		return fmt.Errorf("%w at %s; run 'nix-store --verify --check-contents --repair' there, or stop the VMs that use the path and "+
-			"run 'nix-store --delete --ignore-liveness $(nix-store --query --referrers-closure %[2]s)': %[3]w", errDamaged, damaged[0], err)
+			"run 'nix-store --delete --ignore-liveness $(nix-store --query --referrers-closure %[2]s)': %[3]w", errDamaged, advice.Word(damaged[0]), err)
 	}
 
 	b.cfg.Log.Warn("removed damaged paths from the Nix store", "damaged", len(damaged), "first", damaged[0])

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
@@ -30,7 +31,7 @@ import (
 var ErrInUse = errors.New("another process uses the disk")
 
 func inUseError(locked string) error {
-	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %s' shows on that host", ErrInUse, locked, locked)
+	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %s' shows on that host", ErrInUse, locked, advice.Word(locked))
 }
 
 // CheckDirUnlocked returns ErrInUse if a writer has locked the directory of a VM or a volume.

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
@@ -33,7 +34,7 @@ func CheckSize(path string, recorded int64) error {
 	}
 
 	// The path occurs only once, because the cluster shortens a message that it quotes.
-	return fmt.Errorf("%w (%d bytes); put it back, or accept the loss with 'truncate -s %d %s'", ErrShrunk, size, recorded, path)
+	return fmt.Errorf("%w (%d bytes); put it back, or accept the loss with 'truncate -s %d %s'", ErrShrunk, size, recorded, advice.Word(path))
 }
 
 // SizeToRecord returns the size of a file that has grown beyond its recorded size, after making that size durable.
@@ -85,7 +86,7 @@ func (v *Volumes) checkRecordedSize(uid string) error {
 	}
 	if record.Owner != "" {
 		return fmt.Errorf("%w; 'blixard vm start %s --new-disks %s' gives the disk up, and keeps the file",
-			shrunk, record.vmName(), record.Disk)
+			shrunk, record.vmName(), advice.Word(record.Disk))
 	}
 	return fmt.Errorf("%w; 'blixard volume delete %s' gives the volume up, and keeps the file as an orphaned disk",
 		shrunk, record.Name)

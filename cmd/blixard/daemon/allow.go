@@ -2,8 +2,8 @@ package daemon
 
 import (
 	"slices"
-	"strings"
 
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 )
@@ -23,7 +23,7 @@ func (d *daemon) hasAllowStore() bool { return d.cfg.AllowStore != nil && d.cfg.
 func (d *daemon) checkAllowed(joining api.Joining, isMember bool) error {
 	if missing := d.missingFlags(joining); len(missing) > 0 {
 		if isMember || !d.hasAllowStore() {
-			return failedPrecondition(strings.Join(missing, " ")+" can't be applied: the node is already running with other settings",
+			return failedPrecondition(advice.Command(missing).String()+" can't be applied: the node is already running with other settings",
 				"add that to the node's configuration or its 'blixard serve', restart the node, and repeat the command")
 		}
 	}

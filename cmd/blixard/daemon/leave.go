@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -96,7 +97,7 @@ func (d *daemon) replaceKey() error {
 
 // setAsideAdvice returns the commands after which this machine has no node, and has lost no data.
 func (d *daemon) setAsideAdvice() string {
-	return fmt.Sprintf("'blixard node stop' and 'mv -T %s %[1]s.old'", d.cfg.DataDir)
+	return fmt.Sprintf("'blixard node stop' and 'mv -T %s %s'", advice.Word(d.cfg.DataDir), advice.Word(d.cfg.DataDir+".old"))
 }
 
 // checkEmpty returns an error if the cluster of only this node has data of its users. The node takes no
@@ -126,7 +127,7 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 
 	// The advice has the command for only one kind, because the deletion of a VM can take its volumes along.
 	// Without --context, the command could delete something of the cluster that the user has logged in to.
-	command := "blixard --context local " + kinds[0].deleteCommand()
+	command := "blixard --context local " + kinds[0].deleteWords()
 	return failedPrecondition("this machine has a cluster of its own, whose data would be lost ("+strings.Join(counts, ", ")+")",
 		"run '"+command+"', and repeat the command; to keep the data instead, first run "+d.setAsideAdvice())
 }
@@ -138,11 +139,11 @@ type userData struct {
 	names    []string
 }
 
-// deleteCommand returns the arguments of blixard that delete the first of these things.
-func (u userData) deleteCommand() string {
+// deleteWords returns the arguments of blixard that delete the first of these things.
+func (u userData) deleteWords() string {
 	const maxNames = 20
 	names := u.names[:min(len(u.names), maxNames)]
-	return u.deletion + " " + strings.Join(names, " ")
+	return u.deletion + " " + advice.Command(names).String()
 }
 
 // listUserData returns the kinds of data that the cluster of only this node has, without the empty ones.

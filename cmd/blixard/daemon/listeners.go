@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 )
@@ -106,7 +107,7 @@ func listenError(address string, err error) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		_, port, _ := net.SplitHostPort(address)
-		f.Next = fmt.Sprintf("another program uses this port (ss -ltnp 'sport = :%s' shows it): stop it, or use another --listen HOST:PORT", port)
+		f.Next = fmt.Sprintf("another program uses this port (ss -ltnp 'sport = :%s' shows it): stop it, or use another --listen HOST:PORT", advice.Word(port))
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		f.Next = "this machine does not have that address ('ip addr' shows its addresses): use another --listen HOST:PORT"
 	case errors.Is(err, syscall.EACCES):

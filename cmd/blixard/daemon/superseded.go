@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/loop"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable"
@@ -121,7 +122,7 @@ func (d *daemon) supersede(id core.Identity, server string) error {
 // rejoinAdvice returns both ways forward. The restore may have been a mistake. Each backup has the key that signs a proof, so
 // server may also belong to a thief.
 func (d *daemon) rejoinAdvice(server string) string {
-	return "to continue with the restored cluster, run 'blixard cluster rejoin " + server + "' on this machine; " +
+	return "to continue with the restored cluster, run 'blixard cluster rejoin " + advice.Word(server) + "' on this machine; " +
 		"to keep the old cluster, switch off or block the machine at " + server + ", and then on each superseded node delete " + d.supersededFile() +
 		" and restart the daemon; if none of your admins has restored it, a backup was stolen: also run 'blixard cluster ca replace' on a server"
 }

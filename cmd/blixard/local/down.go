@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -198,7 +199,7 @@ func (m *Machine) awaitUnlockedDatabase(ctx context.Context) error {
 			Code: failure.ExitError,
 			What: "the daemon was not stopped",
 			Why:  "a process uses " + m.Node.DataDir + ", but does not listen on " + m.Node.socketPath(),
-			Next: "end the process that 'fuser " + m.databaseFile() + "' shows, and repeat the command",
+			Next: "end the process that 'fuser " + advice.Word(m.databaseFile()) + "' shows, and repeat the command",
 		}
 	}
 	return nil

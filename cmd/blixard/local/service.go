@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -114,7 +115,7 @@ func (s *Service) LingerCommand() string {
 	if s.user == nil || exists("/var/lib/systemd/linger/"+s.user.Username) {
 		return ""
 	}
-	return "sudo loginctl enable-linger " + s.user.Username
+	return "sudo loginctl enable-linger " + advice.Word(s.user.Username)
 }
 
 // tryLinger turns lingering on if polkit allows that, and waits for the user's systemd.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -167,7 +168,7 @@ func (w *Worker) recordFailure(ctx context.Context, view *cluster.State, volume 
 		}
 
 		// The state cuts a long message, so the advice takes the place of restic's details, which are in the log.
-		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.GetPending().GetPopulateFrom().BackupId, subject)
+		message = fmt.Sprintf("the backup %.8s is damaged; 'blixard backup restore %s --at TIME' uses another one", volume.GetPending().GetPopulateFrom().BackupId, advice.Word(subject))
 	}
 	_ = w.report(ctx, &logv1.PopulateVolumeOp{Uid: volume.Uid, Error: strings.ToValidUTF8(message, "?")}) // the next attempt reports again
 }

@@ -2,10 +2,10 @@ package restore
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
@@ -49,15 +49,15 @@ func (p *plan) noteKeptVolumes() {
 
 // withKeptVolumes adds the volumes of interrupted restores to the advice of a refusal for lack of space.
 func (p *plan) withKeptVolumes(refusal error) error {
-	var names string
+	var names []string
 	for volume := range p.state.KeptVolumes {
-		names += " " + volume.Name
+		names = append(names, volume.Name)
 	}
 
 	detail := detailOf(refusal)
 	lacksSpace := detail.Reason == text.NoRoomForRestore.Name || detail.Reason == text.NotEnoughDisk.Name
-	if names == "" || !lacksSpace {
+	if len(names) == 0 || !lacksSpace {
 		return refusal
 	}
-	return apierr.FailedPrecondition(detail.Message, detail.Advice+"; 'blixard volume delete "+strings.TrimSpace(names)+"' frees what interrupted restores have read")
+	return apierr.FailedPrecondition(detail.Message, detail.Advice+"; "+advice.Blixard("volume", "delete").With(names...).Quoted()+" frees what interrupted restores have read")
 }

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -120,7 +121,7 @@ func (p *Plan) describeFollower(service string) string {
 	}
 	if free := following(bootspec.IngressService); free != nil {
 		return fmt.Sprintf(" If it needs the real ones, 'blixard address update %s --service %s' makes that address follow it.",
-			free.Address, service)
+			advice.Word(free.Address), service)
 	}
 	return ""
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // A service that enters or leaves a pod gets new containers or VMs, and its old ones are deleted just before. The names
@@ -169,6 +171,6 @@ func (p *Plan) checkOneVersion(c *Change, shared string) error {
 	}
 
 	next := fmt.Sprintf("merge the files in a new volume with 'blixard volume export' and 'blixard volume import', "+
-		"and give the source its name; or choose one, as with 'name: %s'", own)
+		"and give the source its name; or choose one, as with 'name: %s'", advice.Word(own))
 	return refuse(next, "%s would share the volume %s, but has its own data in %s", c.group.title(), shared, own)
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -60,7 +61,7 @@ func (p *Plan) annotate(own map[string]string) map[string]string {
 }
 
 func missingExternal(kind, name string) error {
-	return refuse(fmt.Sprintf("run 'blixard %s create %s'", kind, name), "the external %s %s does not exist", kind, name)
+	return refuse(fmt.Sprintf("run 'blixard %s create %s'", advice.Word(kind), name), "the external %s %s does not exist", kind, name)
 }
 
 func (p *Plan) planResources() error {

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // The kernel unbinds a driver without regard to its users: a mounted file system loses its disk. So a device is taken from a
@@ -65,7 +67,7 @@ func (b *Bus) checkDriverIdle(dev device) (nodes []string, err error) {
 		flags, err := strconv.ParseUint(attribute(dir, "flags"), 0, 32)
 		if err != nil || flags&unix.IFF_UP != 0 {
 			return nil, fmt.Errorf("its interface %[1]s is up on the host: if the host does not need it, run 'ip link set %[1]s down'",
-				filepath.Base(dir))
+				advice.Word(filepath.Base(dir)))
 		}
 	}
 	for _, disk := range found.disks {
@@ -124,7 +126,7 @@ func (b *Bus) findChildren(dev device) (found children, err error) {
 func (b *Bus) checkDiskIdle(disk string) error {
 	file, err := b.open(b.path(disk), os.O_RDONLY|os.O_EXCL|unix.O_NONBLOCK)
 	if errors.Is(err, unix.EBUSY) {
-		return fmt.Errorf("the host uses its disk %[1]s, for a file system, swap, a volume group, a RAID or a pool: 'lsblk -f %[1]s' shows which", disk)
+		return fmt.Errorf("the host uses its disk %[1]s, for a file system, swap, a volume group, a RAID or a pool: 'lsblk -f %[1]s' shows which", advice.Word(disk))
 	}
 	if err != nil {
 		return fmt.Errorf("check whether the host uses its disk: %w", err)

@@ -24,6 +24,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/proto/advice"
 )
 
 const (
@@ -185,7 +187,7 @@ func checkGroup(dev device) error {
 
 // bindAdvice tells an operator how to bind a device to vfio-pci, now and at each boot.
 func bindAdvice(address string) string {
-	return fmt.Sprintf("run 'driverctl set-override %s %s'", address, vfioDriver)
+	return fmt.Sprintf("run 'driverctl set-override %s %s'", advice.Word(address), advice.Word(vfioDriver))
 }
 
 // bind gives a device to vfio-pci. After a failure, the host's driver has it again.
@@ -227,7 +229,7 @@ func (b *Bus) rebind(dev device, driver string) error {
 func (b *Bus) reset(dev device) error {
 	group, err := b.open(b.groupFile(dev), os.O_RDWR)
 	if errors.Is(err, unix.EBUSY) {
-		return fmt.Errorf("another process has it: 'fuser -v %s' shows which", b.groupFile(dev))
+		return fmt.Errorf("another process has it: 'fuser -v %s' shows which", advice.Word(b.groupFile(dev)))
 	}
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
@@ -126,7 +127,7 @@ func (f *CredentialFlags) findHostKeys(ctx context.Context, target restic.Target
 		return "", &failure.Failure{
 			Code: failure.ExitUsage,
 			What: cmp.Or(f.KnownHosts, "~/.ssh/known_hosts") + " has no host key of " + host,
-			Next: fmt.Sprintf("connect once with 'ssh -p %s %s@%s', or name another file with --known-hosts", target.Port, target.User, target.Host),
+			Next: "connect once with " + advice.Command{"ssh", "-p", target.Port, target.User + "@" + target.Host}.Quoted() + ", or name another file with --known-hosts",
 		}
 	}
 	return string(lines), nil

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -297,7 +298,7 @@ func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err
 		interrupted.Why = ""
 	}
 	if vms := plan.RestartedVms; len(vms) > 0 {
-		interrupted.Next = "run 'blixard start " + strings.Join(vms, " ") + "' in case of a stop, and then the command again; " + keptAdvice
+		interrupted.Next = "run 'blixard start " + advice.Command(vms).String() + "' in case of a stop, and then the command again; " + keptAdvice
 	}
 	return interrupted
 }
@@ -327,7 +328,7 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 		fmt.Fprintln(cli.Err, "The data from before the restore are kept too: 'blixard disk list --orphaned' shows them.")
 	}
 	if len(stopped) > 0 {
-		fmt.Fprintln(cli.Err, "These VMs stay stopped until you start them: blixard start "+strings.Join(stopped, " "))
+		fmt.Fprintln(cli.Err, "These VMs stay stopped until you start them: blixard start "+advice.Command(stopped).String())
 	}
 	if err := printData(cli, plan); err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -96,7 +97,7 @@ func withdrawAddress(cli *cmdclient.Client, address *blixardv1.Address) error {
 		Uid:       address.GetUid(),
 	})
 	if err != nil {
-		refusal.Next = "run 'blixard address delete " + address.GetAddress() + "', and " + refusal.Next
+		refusal.Next = "run 'blixard address delete " + advice.Word(address.GetAddress()) + "', and " + refusal.Next
 	}
 	return refusal
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -72,7 +73,7 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 			Code: failure.ExitUsage,
 			What: path + " is a directory",
 			Why:  "the state is saved in a single file",
-			Next: "blixard cluster save-state " + filepath.Join(path, "cluster.state"),
+			Next: advice.Blixard("cluster", "save-state", advice.Path(filepath.Join(path, "cluster.state"))).String(),
 		}
 	case t.Yes:
 		return nil

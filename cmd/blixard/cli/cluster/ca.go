@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -159,7 +160,7 @@ func writeStep(w io.Writer, heading string, lines ...string) {
 // replacementCommands returns a command for each secret and SSH host key that the old keys have exposed.
 func replacementCommands(authority *blixardv1.Authority) (commands []string) {
 	for _, secret := range authority.ExposedSecrets {
-		commands = append(commands, "blixard secret create "+secret+" --replace FILE")
+		commands = append(commands, "blixard secret create "+advice.Word(secret)+" --replace FILE")
 	}
 	for _, vm := range authority.ExposedHostKeys {
 		commands = append(commands, "blixard vm key --replace "+vm)

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/ctxtime"
 )
@@ -425,7 +426,7 @@ func checkDrained(node *blixardv1.Node) error {
 	case len(blocked) > 0:
 		f.Why = fmt.Sprintf("the drain stops %s only while the other replicas of its service are healthy, and %s is broken", blocked[0], brokenReplica)
 		f.Next = fmt.Sprintf("repair the replica ('blixard vm explain %[1]s'), or run 'blixard vm stop %[1]s': "+
-			"the drain then continues automatically", brokenReplica)
+			"the drain then continues automatically", advice.Word(brokenReplica))
 
 	case len(waiting) > 0:
 		f.Why = "no other host can run " + abbreviateNames(waiting) + " now (" + whyWaiting + ")"

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient/contexts"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -108,7 +109,7 @@ func describeCurrent(name string) string {
 			break // the variable selects this context
 		}
 		if value != "" {
-			return fmt.Sprintf("Commands use the context %s only after 'unset %s'.", name, variable)
+			return fmt.Sprintf("Commands use the context %s only after 'unset %s'.", name, advice.Word(variable))
 		}
 	}
 	return "Commands now go to this cluster, which is saved as the context " + name + "."

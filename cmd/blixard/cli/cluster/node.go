@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
@@ -153,7 +154,7 @@ func unacceptedAddresses(nodes ...*blixardv1.Node) (notes []string) {
 		addresses := slices.DeleteFunc(slices.Clone(node.GetStatus().GetUnacceptedAddresses()), isOfDockerBridge)
 		if len(addresses) > 0 {
 			notes = append(notes, fmt.Sprintf("%s reports new addresses that are open to the guests of hosts in other subnets; "+
-				"if they are its own, run 'blixard node accept-address %[1]s %s'", node.Name, strings.Join(addresses, " ")))
+				"if they are its own, run 'blixard node accept-address %[1]s %s'", node.Name, advice.Command(addresses).String()))
 		}
 	}
 	return notes

@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -38,7 +39,7 @@ func (c *profileCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
-	fmt.Fprintf(cli.Err, "Saved the %s profile of %s. Open it with 'go tool pprof %s'.\n", c.Kind, c.Node, path)
+	fmt.Fprintf(cli.Err, "Saved the %s profile of %s. Open it with 'go tool pprof %s'.\n", c.Kind, c.Node, advice.Word(path))
 	return nil
 }
 

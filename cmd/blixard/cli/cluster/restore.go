@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -139,7 +139,7 @@ func printProgress(cli *cmdclient.Client) error {
 func printRemovals(w io.Writer, r *blixardv1.Restore) {
 	for _, machine := range r.OldMachines {
 		if machine.Member {
-			fmt.Fprintf(w, "If %s will not return: blixard node remove --lost %[1]s\n", output.OneLine(machine.Name))
+			fmt.Fprintf(w, "If %s will not return: blixard node remove --lost %[1]s\n", advice.Word(machine.Name))
 		}
 	}
 }

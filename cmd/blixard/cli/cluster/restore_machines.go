@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -97,7 +98,7 @@ func printRejoin(cli *cmdclient.Client, w io.Writer) error {
 	fmt.Fprintf(w, "Run this on each surviving machine that ran VMs before the backup. It shuts those VMs down, and keeps their disks:\n"+
 		"  blixard cluster rejoin %s\n"+
 		"That needs a running daemon. If you have stopped it, start it first, on one old server at a time.\n"+
-		"Any other surviving machine does the same with an invitation:\n  blixard node invite\n", cmp.Or(output.OneLine(address), "ADDRESS"))
+		"Any other surviving machine does the same with an invitation:\n  blixard node invite\n", advice.Word(cmp.Or(address, "ADDRESS")))
 	return nil
 }
 

@@ -2,10 +2,10 @@ package cmdclient
 
 import (
 	"context"
-	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // A NodeFinder returns the address of the node of this machine, and starts the node if the demand allows that.
@@ -48,7 +48,7 @@ func (d Demand) Flags() (flags []string) {
 
 // AlreadyRunningError returns the error for flags of serve that a running node can't get.
 func (d Demand) AlreadyRunningError() error {
-	flags := strings.Join(d.Flags(), " ")
+	flags := advice.Command(d.Flags()).String()
 	return &failure.Failure{
 		Code: failure.ExitConflict,
 		What: flags + " can't be applied",

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/docker/engine"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -113,7 +114,8 @@ func (d dockerProject) importsFor(plan *rollout.Plan, change *rollout.Change, co
 
 	for _, path := range slices.Sorted(maps.Keys(byPath)) {
 		if volume := plan.NewVolumeAt(change, path); volume != "" {
-			commands = append(commands, "blixard volume import "+volume+" "+engine.Prefix+byPath[path]+importFlags(plan, change, volume))
+			flags := importFlags(plan, change, volume)
+			commands = append(commands, "blixard volume import "+volume+" "+advice.Word(engine.Prefix+byPath[path])+flags)
 		}
 	}
 	return commands

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake/eval"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -268,7 +269,7 @@ func (c *Cmd) checkNotEmpty(src *source, result *eval.Result) error {
 			What: output.OneLine("the flake " + src.flake + " has its VMs only as packages: " + strings.Join(summary.Runners, ", ")),
 			Why:  "a package does not show the memory, the disks and the shares of its VM",
 			Next: output.OneLine("add the VM's system to nixosConfigurations, or run 'blixard vm create NAME --flake " +
-				src.flake + "#" + summary.Runners[0] + " --cpus N --memory SIZE' with the values of its configuration"),
+				advice.Word(src.flake+"#"+summary.Runners[0]) + " --cpus N --memory SIZE' with the values of its configuration"),
 		}
 	}
 	for _, broken := range summary.Broken {

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/nixflake/eval"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -48,7 +49,7 @@ func (c *Cmd) addImports(
 			return false, &failure.Failure{
 				Code: failure.ExitConflict,
 				What: output.OneLine(fmt.Sprintf("--unshare %s is for a take-over, and the VM %s exists already", paths[0], vm.Name)),
-				Next: output.OneLine(fmt.Sprintf("run 'blixard vm unshare %s %s'", existing[vm.Name].Name, paths[0])),
+				Next: output.OneLine(fmt.Sprintf("run 'blixard vm unshare %s %s'", existing[vm.Name].Name, advice.Word(paths[0]))),
 			}
 		}
 

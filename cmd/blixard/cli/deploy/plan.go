@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy"
@@ -93,7 +94,7 @@ func (src *source) firstObstacle(plan *rollout.Plan) error {
 		f.Why += project.NextLine + output.OneLine(group.Name+": "+src.explainBlocked(group).Why)
 	}
 	if len(names) < len(plan.Services()) {
-		f.Next += "; --skip " + strings.Join(names, ",") + " deploys the others"
+		f.Next += "; --skip " + advice.Word(strings.Join(names, ",")) + " deploys the others"
 	}
 	return f
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -29,7 +30,7 @@ func (src *source) missingVMsError() *failure.Failure {
 		Code: failure.ExitPartial,
 		What: output.OneLine("the deploy leaves out " + strings.Join(src.missing, ", ")),
 		Why:  "a configuration can't be evaluated, or is for another system; see the warnings above",
-		Next: output.OneLine("correct the flake, or add --skip " + strings.Join(src.missing, ",")),
+		Next: output.OneLine("correct the flake, or add --skip " + advice.Word(strings.Join(src.missing, ","))),
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -126,7 +127,11 @@ func findInDirectory(dir string) ([]string, error) {
 
 	var choices []string
 	for _, files := range sources {
-		choices = append(choices, "'blixard deploy -f "+output.OneLine(strings.Join(files, " -f "))+"'")
+		command := advice.Blixard("deploy")
+		for _, file := range files {
+			command = command.With("-f", advice.Path(file))
+		}
+		choices = append(choices, command.Quoted())
 	}
 	return nil, &failure.Failure{
 		Code: failure.ExitUsage,

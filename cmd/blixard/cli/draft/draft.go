@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -109,9 +110,9 @@ func checkFlakeRef(place, ref string) error {
 		return nil
 	}
 
-	next := "write a directory as ./" + ref
+	next := "write a directory as " + advice.Word("./"+ref)
 	if strings.Contains(ref, "/") {
-		next += ", or github:" + ref
+		next += ", or " + advice.Word("github:"+ref)
 	}
 	return &failure.Failure{Code: failure.ExitUsage, What: place + ": this is neither a directory nor a remote flake", Next: next}
 }

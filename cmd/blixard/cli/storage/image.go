@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -55,7 +56,7 @@ func (c *imageUploadCmd) Run(cli *cmdclient.Client) error {
 	name := cmp.Or(c.Name, filepath.Base(c.File))
 	if invalid := vmspec.ValidateImageName(name); invalid != nil && c.Name == "" {
 		refusal := failure.Usagef("%s is not a valid image name: %s", name, invalid.GetMessage())
-		refusal.Next = fmt.Sprintf("choose a name: blixard image upload %s NAME; %s", c.File, invalid.GetAdvice())
+		refusal.Next = fmt.Sprintf("choose a name: blixard image upload %s NAME; %s", advice.Word(advice.Path(c.File)), invalid.GetAdvice())
 		return refusal
 	}
 

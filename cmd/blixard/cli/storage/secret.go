@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -71,7 +72,7 @@ func (c *secretCreateCmd) Run(t *output.Terminal, open cmdclient.Opener) error {
 			table.Notes = append(table.Notes, "The value ends with a newline, which VMs get, too. printf writes none.")
 		}
 		if vms := secret.GetStatus().GetVms(); len(vms) > 0 {
-			table.Notes = append(table.Notes, "A running VM keeps the value of its start, until: blixard restart "+strings.Join(vms, " "))
+			table.Notes = append(table.Notes, "A running VM keeps the value of its start, until: blixard restart "+advice.Command(vms).String())
 		}
 		return cli.Print(secret, table)
 	})

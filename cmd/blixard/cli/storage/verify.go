@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -98,7 +99,7 @@ func (c *volumeRepairCmd) Run(cli *cmdclient.Client) error {
 			Code: failure.ExitUsage,
 			What: "volume " + c.Name + " was not repaired",
 			Why:  consequence,
-			Next: fmt.Sprintf("to accept that, run 'blixard volume repair %s --from %s --yes'", c.Name, c.From),
+			Next: fmt.Sprintf("to accept that, run 'blixard volume repair %s --from %s --yes'", c.Name, advice.Word(c.From)),
 		}
 	}
 	if err := cli.Confirm(fmt.Sprintf("Repair volume %s from %s? Then %s.", c.Name, c.From, consequence)); err != nil {

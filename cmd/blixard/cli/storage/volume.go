@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
@@ -113,7 +114,7 @@ func (c *volumeCreateCmd) showExisting(cli *cmdclient.Client, want *blixardv1.Cr
 		update := fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies)
 		return refuse(fmt.Sprint("--copies differs from its copies, ", copyCount), update)
 	case c.Backup != nil && want.Spec.Backup != old.Spec.GetBackup():
-		update := fmt.Sprintf("blixard volume update %s --backup '%s'", c.Name, *c.Backup)
+		update := advice.Blixard("volume", "update", c.Name, "--backup", *c.Backup).String()
 		return refuse("--backup differs from its schedule, "+cmp.Or(old.Spec.GetBackup(), "default"), update)
 	case c.Node != "" && c.Node != host:
 		return refuse("--node differs from its host, "+cmp.Or(host, "which is not chosen yet"), rename)
@@ -213,7 +214,7 @@ func (c *volumeRecoverCmd) Run(cli *cmdclient.Client) error {
 			Code: failure.ExitUsage,
 			What: "volume " + c.Name + " was not recovered",
 			Why:  "the writes that the copy on " + c.From + " lacks would be lost",
-			Next: fmt.Sprintf("to accept that, run 'blixard volume recover %s --from %s --yes'", c.Name, c.From),
+			Next: fmt.Sprintf("to accept that, run 'blixard volume recover %s --from %s --yes'", c.Name, advice.Word(c.From)),
 		}
 	}
 	question := fmt.Sprintf("Continue with the copy of volume %s on %s? The writes that it lacks are lost.", c.Name, c.From)

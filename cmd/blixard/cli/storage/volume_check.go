@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -190,7 +191,7 @@ func (c *volumeCheckCmd) restoreFrom(cli *cmdclient.Client, disk *blixardv1.Orph
 // explain adds the next step to the result of a check.
 func (c *volumeCheckCmd) explain(err error) error {
 	subject, _, _ := strings.Cut(c.Name, "/")
-	restore := "run 'blixard backup restore " + subject + "'"
+	restore := "run 'blixard backup restore " + advice.Word(subject) + "'"
 	refusal := &failure.Failure{Code: failure.ExitError, What: "the file system of " + c.Name + " is damaged"}
 
 	switch {

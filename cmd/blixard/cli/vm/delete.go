@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -187,7 +188,7 @@ func deletedVMVolumesText(vm *blixardv1.VM, withVolumes bool, remaining map[stri
 	}
 	if len(kept) > 0 {
 		text += fmt.Sprintf("Kept: volume %s. 'blixard volume delete %s' deletes them\n",
-			strings.Join(kept, ", volume "), strings.Join(kept, " "))
+			strings.Join(kept, ", volume "), advice.Command(kept).String())
 	}
 	return text
 }

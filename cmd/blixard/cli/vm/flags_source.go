@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -78,7 +79,7 @@ func adviseOnProgram(spec *blixardv1.VMSpec) string {
 	case nil:
 		return "to run a program, use --image NAME -- PROGRAM"
 	case *blixardv1.VMSpec_Image:
-		return "to change the program, use --image " + source.Image.Reference + " -- PROGRAM"
+		return "to change the program, use --image " + advice.Word(source.Image.Reference) + " -- PROGRAM"
 	case *blixardv1.VMSpec_Process:
 		return "to change the program, use --process -- PROGRAM"
 	}

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -26,7 +26,7 @@ func (c *ProcessesCmd) Run(cli *cmdclient.Client) error {
 	name, options := splitCommand(c.Words)
 	isDefaultFormat := len(options) == 0 || slices.Equal(options, []string{"-ef"})
 	if !isDefaultFormat {
-		words := strings.Join(options, " ")
+		words := advice.Command(options).String()
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "options of ps are not supported: " + words,

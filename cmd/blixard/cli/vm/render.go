@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 )
 
@@ -64,7 +65,7 @@ func (c *renderCmd) Run(ctx context.Context, flags *cmdclient.Flags, t *output.T
 		if err := d.RenderFlake(ctx, c.ClusterID, c.UID, pins, parser, target); err != nil {
 			return fmt.Errorf("VM %s: %w", d.Name, err)
 		}
-		fmt.Fprintf(t.Out, "%s: nix build '%s#packages.x86_64-linux.%s'\n", d.Name, "path:"+target, d.Name)
+		fmt.Fprintf(t.Out, "%s: %s\n", d.Name, advice.Command{"nix", "build", "path:" + target + "#packages.x86_64-linux." + d.Name})
 	}
 	return nil
 }

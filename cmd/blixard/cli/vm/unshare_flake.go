@@ -217,7 +217,7 @@ func (c *unshareCmd) draftWithImports(cli *cmdclient.Client, vm *blixardv1.VM, i
 	}
 
 	if d.Spec.GetFlake().StorePath != old.StorePath {
-		apply := "run 'blixard vm update " + vm.Name + " --flake " + ref + " --now' first"
+		apply := "run 'blixard vm update " + vm.Name + " --flake " + advice.Word(ref) + " --now' first"
 		if rollout.RecordOf(vm.Annotations).Service != "" {
 			apply = "deploy first"
 		}
@@ -310,12 +310,12 @@ func undoFailedImport(cli *cmdclient.Client, updated *blixardv1.VM, generation u
 
 // adviseReturn prints how a VM gets its shares back after a complete import.
 func adviseReturn(cli *cmdclient.Client, name string, imports []draft.Import) {
-	command := "blixard vm rollback " + name + " --now"
+	command := advice.Blixard("vm", "rollback", name, "--now")
 	for _, imported := range imports {
-		command += " --reuse-original " + advice.Word(imported.Path)
+		command = command.With("--reuse-original", imported.Path)
 	}
-	fmt.Fprintf(cli.Err, "The copy is complete, and %s has its new disks. '%s' returns to the shares, without the writes since the copy.\n",
-		name, output.OneLine(command))
+	fmt.Fprintf(cli.Err, "The copy is complete, and %s has its new disks. %s returns to the shares, without the writes since the copy.\n",
+		name, command.Quoted())
 }
 
 // growImports gives the disks of some imported paths the size of --size. That is no part of the Nix system.

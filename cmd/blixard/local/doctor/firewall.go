@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -10,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/executor"
@@ -134,11 +134,11 @@ func commandsForGuests(chain *ruleset.Chain) []string {
 	case vocab.Ufw:
 		return []string{"sudo ufw prepend allow in on blx+", "sudo ufw route prepend allow in on blx+"}
 	case vocab.Iptables:
-		insert := fmt.Sprintf("sudo %stables -t %s -I %s", chain.Table.FamilyName(), chain.Table.Name, chain.Name)
+		insert := advice.Command{"sudo", chain.Table.FamilyName() + "tables", "-t", chain.Table.Name, "-I", chain.Name}.String()
 		fromGuests = insert + " -i blx+ -j ACCEPT"
 		replies = insert + " -o blx+ -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
 	default:
-		insert := fmt.Sprintf("sudo nft insert rule %s %s %s", chain.Table.FamilyName(), chain.Table.Name, chain.Name)
+		insert := advice.Command{"sudo", "nft", "insert", "rule", chain.Table.FamilyName(), chain.Table.Name, chain.Name}.String()
 		fromGuests = insert + ` iifname "blx*" accept`
 		replies = insert + ` oifname "blx*" ct state established,related accept`
 	}

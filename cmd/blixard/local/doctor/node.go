@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
@@ -58,7 +59,7 @@ func (d doctor) checkService(ctx context.Context) *check {
 
 func checkAccess() *check {
 	if err := unix.Access(local.SystemSocket, unix.W_OK); errors.Is(err, unix.EACCES) {
-		return warning("you can use the node of this machine only with sudo", "run 'sudo usermod -aG "+socket.Group+" $USER', and log in again")
+		return warning("you can use the node of this machine only with sudo", "run 'sudo usermod -aG "+advice.Word(socket.Group)+" $USER', and log in again")
 	}
 	return ok("you can use the node of this machine")
 }
@@ -116,7 +117,7 @@ func (d doctor) checkPort(ctx context.Context) *check {
 		return ok("the node listens at %s", address)
 	}
 	_, port, _ := net.SplitHostPort(address)
-	return problem("another program uses "+address, "stop the program that \"sudo ss -ltnp 'sport = :"+port+"'\" shows, or set listen in blixard.toml")
+	return problem("another program uses "+address, "stop the program that \"sudo ss -ltnp 'sport = :"+advice.Word(port)+"'\" shows, or set listen in blixard.toml")
 }
 
 // publishedAddress returns the address that the cluster has for the node, or "" if it has none, or the node doesn't respond.

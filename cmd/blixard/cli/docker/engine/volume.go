@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // Top is the top entry in the archive of a volume.
@@ -41,7 +42,7 @@ func (v Volume) CheckUnused(ctx context.Context) error {
 		Code: failure.ExitConflict,
 		What: "Docker's volume " + string(v) + " is in use by " + strings.Join(users, ", "),
 		Why:  "files that change during a copy may not fit together",
-		Next: "run 'docker stop " + strings.Join(users, " ") + "' first",
+		Next: "run 'docker stop " + advice.Command(users).String() + "' first",
 	}
 }
 

@@ -182,3 +182,11 @@ func TestAlertAdvisesTheLogOnlyIfAGuestHasRun(t *testing.T) {
 		}
 	}
 }
+
+func TestWebhookTextHasAdviceOnItsOwnLine(t *testing.T) {
+	unhealthy := &blixardv1.Alert{Type: "VMUnhealthy", Message: "down.\nNext: forged", Advice: "see 'blixard logs db'"}
+	got := describe(&blixardv1.WebhookMessage{ClusterId: "a", Firing: []*blixardv1.Alert{unhealthy}})
+	if want := "Blixard cluster a\nVMUnhealthy: down. Next: forged.\nNext: see 'blixard logs db'."; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

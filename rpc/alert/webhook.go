@@ -66,11 +66,13 @@ func withoutURL(err error) error {
 // maxTextBytes leaves room for the last line below the 2,000 characters that some chat services accept.
 const maxTextBytes = 1900
 
-// describe returns the text of a message, with a line for each alert that fits.
+// describe returns the text of a message, with two lines for each alert that fits.
 func describe(notification *blixardv1.WebhookMessage) string {
 	var lines []string
 	for _, alert := range notification.Firing {
-		lines = append(lines, fmt.Sprintf("%s: %.200s. Next: %.200s.", alert.Type, alert.Message, alert.Advice))
+		// A guest can influence a message, and must not add a line of its own, which could pass for the advice.
+		message := strings.Join(strings.Fields(alert.Message), " ")
+		lines = append(lines, fmt.Sprintf("%s: %.200s.\nNext: %.600s.", alert.Type, message, strings.ReplaceAll(alert.Advice, "\n", " ")))
 	}
 	for _, alert := range notification.Resolved {
 		lines = append(lines, fmt.Sprintf("Resolved: %s of %s.", alert.Type, alert.Subject))
@@ -81,8 +83,7 @@ func describe(notification *blixardv1.WebhookMessage) string {
 		if len(text)+len(line) > maxTextBytes {
 			return fmt.Sprintf("%s\nAnd %d more: see 'blixard alert list'.", text, len(lines)-i)
 		}
-		// A guest can influence a message, and must not add a line of its own.
-		text += "\n" + strings.Join(strings.Fields(line), " ")
+		text += "\n" + line
 	}
 	return text
 }

@@ -18,7 +18,8 @@ export function Alerts() {
       {areAlertsUnknown.value && <p>This is the last answer. The present alerts are unknown.</p>}
       {firing.slice(0, maxAlerts).map((alert) => (
         <p key={`${alert.type} ${alert.subject}`}>
-          <a href={pageOf(alert)}>{alert.type}</a>: <Prose text={sentence(alert.message)} />{" "}
+          <a href={pageOf(alert)}>{alert.type}</a>: <Prose text={sentence(alert.message)} quotesGuest />
+          <br />
           <Prose text={sentence(`Next: ${alert.advice}`)} />
         </p>
       ))}

@@ -9,8 +9,9 @@ function startsWithName(text: string) {
   return /[\d_/]/.test(first) || nodes.peek().some(hasThatName) || vms.peek().some(hasThatName);
 }
 
-/** Sentences of the cluster, with their quoted commands as code. */
-export function Prose({ text }: { text: string }) {
-  const parts = plain(startsWithName(text) ? text : capitalize(text)).split(/'blixard ([^']+)'/);
+/** Sentences of the cluster, with their quoted commands as code, unless a guest may have written those. */
+export function Prose({ text, quotesGuest = false }: { text: string; quotesGuest?: boolean }) {
+  const shown = plain(startsWithName(text) ? text : capitalize(text));
+  const parts = quotesGuest ? [shown] : shown.split(/'blixard ([^']+)'/);
   return <>{parts.map((part, i) => (i % 2 ? <code class="inline">{`${program()} ${part}`}</code> : part))}</>;
 }

@@ -16,10 +16,10 @@ export function Notes({ vm }: { vm: VM }) {
   if (absentHost && !outage.value) return <AbsentNode node={absentHost} vms={[findVM(vmNameOf(vm)) ?? vm]} />;
 
   const notes = [...notesOf(vm)].map(
-    ([tone, text]) =>
+    ([tone, text, quotesGuest = false]) =>
       text && (
         <li class={tone}>
-          <Prose text={text} />
+          <Prose text={text} quotesGuest={quotesGuest} />
         </li>
       ),
   );
@@ -44,14 +44,14 @@ function MoreLines({ of }: { of: string }) {
   return lines.length ? <code>{plain(`\n${lines.join("\n")}`)}</code> : null;
 }
 
-function* notesOf(vm: VM): Generator<[Tone, string | undefined]> {
+function* notesOf(vm: VM): Generator<[tone: Tone, text: string | undefined, quotesGuest?: boolean]> {
   const { status } = vm;
   if (!status) return;
   const { migration: move, boot } = status;
   const isSaidElsewhere = isStuck(vm) || status.reason === "Booting";
   if (!isUp(vm) && !isSaidElsewhere) yield [vmState(vm).tone, status.message];
-  if (boot?.failedUnits.length) yield ["warn", `Failed units: ${boot.failedUnits.join(", ")}`];
-  if (boot?.missingAddresses.length) yield ["warn", `Missing addresses: ${boot.missingAddresses.join(", ")}`];
+  if (boot?.failedUnits.length) yield ["warn", `Failed units: ${boot.failedUnits.join(", ")}`, true];
+  if (boot?.missingAddresses.length) yield ["warn", `Missing addresses: ${boot.missingAddresses.join(", ")}`, true];
   if (move && isMoving(vm))
     yield ["busy", `The VM moves from ${move.from} to ${move.to}: ${bytes(move.sentBytes)} sent.`];
   if (move?.state === MigrationState.SWITCHED) yield ["idle", `The VM has moved. ${move.from} has yet to clean up.`];
@@ -66,5 +66,5 @@ function* notesOf(vm: VM): Generator<[Tone, string | undefined]> {
   // The note on the spec covers a growth. One more vCPU also adds memory, for the kernel of a container image.
   const growsAtStart = hasNewSpec && (status.memoryBytes ?? 0n) < (vm.effectiveSpec?.memoryBytes ?? 0n);
   if (!growsAtStart) yield ["warn", status.memoryMessage && `Memory: ${status.memoryMessage}.`];
-  yield ["bad", status.build?.message];
+  yield ["bad", status.build?.message, true];
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	"github.com/blixard/blixard/nixflake/nixstore"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -125,7 +126,7 @@ func (d *describedVM) record(name, key string, flake *blixardv1.Flake) (*blixard
 
 	config, err := d.Config.Record(flake.Imports)
 	if err != nil {
-		return nil, &Error{What: fmt.Sprintf("the VM %s: %v", name, err), Next: "correct the flake, or leave the VM out of a deploy with --skip " + name}
+		return nil, &Error{What: fmt.Sprintf("the VM %s: %v", name, err), Next: "correct the flake, or leave the VM out of a deploy with --skip " + advice.Word(name)}
 	}
 	vm.WithoutPreStart = d.Config != nil && d.Config.WithoutPreStart
 	flake.Config = config

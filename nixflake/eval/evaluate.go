@@ -240,7 +240,7 @@ func (e *evaluation) prefersHosted(name string, entries map[string]topLevel) (bo
 	refuse := func(origin, other string) (bool, error) {
 		return false, &Error{
 			What: fmt.Sprintf("the VM %s was deployed from %s, and the flake has another VM with the same name in %s", name, origin, other),
-			Next: fmt.Sprintf("add --skip %s; if it is the same VM, run 'blixard vm update %[1]s --flake %s'", name, advice.Word("FLAKE#"+other)),
+			Next: fmt.Sprintf("add --skip %s; if it is the same VM, run 'blixard vm update %[1]s --flake %s'", advice.Word(name), advice.Word("FLAKE#"+other)),
 		}
 	}
 
@@ -273,8 +273,9 @@ func (e *evaluation) chooseHost(name string, hosts []string) (string, error) {
 	case earlier != "":
 		return "", &Error{
 			What: fmt.Sprintf("the VM %s was deployed from the host %s of the flake, and %s has a VM with the same name", name, earlier, hosts[0]),
-			Next: fmt.Sprintf("add --skip %s; 'blixard vm create OTHER-NAME --flake FLAKE#%s' adds that VM; "+
-				"if it is the same VM, run 'blixard vm update %[1]s --flake %[2]s'", name, advice.Word("FLAKE#"+attributeOf(hostedPath(hosts[0], name)))),
+			Next: fmt.Sprintf("add --skip %s; 'blixard vm create OTHER-NAME --flake %s' adds that VM; "+
+				"if it is the same VM, run 'blixard vm update %[1]s --flake %[2]s'",
+				advice.Word(name), advice.Word("FLAKE#"+attributeOf(hostedPath(hosts[0], name)))),
 		}
 	case len(hosts) > 1:
 		return "", &Error{
@@ -399,7 +400,7 @@ func (e *evaluation) findVM(ctx context.Context, name string, path []string) (*b
 		firstFailure = cmp.Or(firstFailure, host.err)
 	}
 	if len(listing) > 1 {
-		return nil, &Error{What: severalHosts(path[0], listing), Next: "use the whole attribute of one, such as " + attributeOf(hostedPath(listing[0], path[0]))}
+		return nil, &Error{What: severalHosts(path[0], listing), Next: "use the whole attribute of one, such as " + advice.Word(attributeOf(hostedPath(listing[0], path[0])))}
 	}
 	if len(listing) == 1 {
 		_, vm, err := e.describe(ctx, name, hostedPath(listing[0], path[0]))

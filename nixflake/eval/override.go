@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 )
 
 // override is an element of Flags.Overrides that Nix has fetched.
@@ -83,8 +84,14 @@ func noSuchInput(input string, lock lockFile) error {
 	if len(names) == 0 {
 		return &Error{What: "--override-input " + input + ": the flake has no inputs", Next: "remove the flag"}
 	}
+
+	// The flake has chosen these names.
+	words := make([]string, len(names))
+	for i, name := range names {
+		words[i] = advice.Word(name)
+	}
 	return &Error{
 		What: "--override-input " + input + ": the flake has no such input, or the input follows another one",
-		Next: "use one of " + strings.Join(names, ", ") + "; 'nix flake metadata' also lists their inputs",
+		Next: "use one of " + strings.Join(words, ", ") + "; 'nix flake metadata' also lists their inputs",
 	}
 }

@@ -278,7 +278,7 @@ func (c *Cmd) checkNotEmpty(src *source, result *eval.Result) error {
 				Code: failure.ExitError,
 				What: "the flake " + src.flake + " has no VM that can be evaluated",
 				Why:  firstLine(broken.Error),
-				Next: "correct nixosConfigurations." + output.OneLine(broken.Name),
+				Next: "correct nixosConfigurations." + advice.Word(broken.Name),
 			}
 		}
 	}

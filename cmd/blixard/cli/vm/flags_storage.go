@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -127,7 +128,7 @@ func refuseMountPoint(d *draft.VM, mount *blixardv1.VolumeMount) error {
 	if mount.ReadOnly {
 		value += ":ro"
 	}
-	refusal.Next = "use -v " + value + ", which attaches the volume as a disk, and mount it in the guest"
+	refusal.Next = "use -v " + advice.Word(value) + ", which attaches the volume as a disk, and mount it in the guest"
 	return refusal
 }
 

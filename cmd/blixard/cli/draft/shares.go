@@ -16,7 +16,7 @@ import (
 // only gets a warning: a refusal would not take the sheet from its guest, and a guest could block its own updates with such a file.
 func CheckShares(cli *cmdclient.Client, name string, spec *blixardv1.VMSpec, existing *blixardv1.VM) error {
 	for _, source := range sharedPaths(spec) {
-		if !usesSocket(cli) { // the paths are those of another machine
+		if cli.NoLocalFiles || !usesSocket(cli) { // the paths may be those of another machine
 			return nil
 		}
 		sheet := findSharedSheet(source)

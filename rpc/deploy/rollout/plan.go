@@ -425,6 +425,7 @@ func (p *Plan) planReplica(g *Group, replica int) (c *Change, err error) {
 	}
 	if !c.Creates() {
 		c.planRecreation()
+		p.withholdCopiesOfCompletedJob(c)
 		p.compare(c)
 	}
 	return c, nil
@@ -748,6 +749,7 @@ func (c *Change) recordRelease(release Release) {
 		record.Added = c.Creates() && c.group.has((*Change).isEstablished)
 		record.Created = c.Creates()
 		record.Regrouped = false
+		record.Completed = hasCompleted(c.Before) && !c.group.IsPod()
 		record.From = 0
 	}
 

@@ -33,6 +33,8 @@ type Release struct {
 	Added bool `json:"added,omitzero"`
 	// Regrouped means that the deploy has moved a service here from another VM. No rollback undoes that.
 	Regrouped bool `json:"regrouped,omitzero"`
+	// Completed means that the VM had done its work before the deploy, so its earlier version must not run again.
+	Completed bool `json:"completed,omitzero"`
 }
 
 // Record is what deploys store on a VM. Other resources have only an Owner.
@@ -196,10 +198,10 @@ func hasHealthCheck(status *blixardv1.VMStatus) bool {
 }
 
 // isDown reports whether a VM that should run is not up, and has not ended by itself without a failure.
-func isDown(vm *blixardv1.VM) bool {
-	hasCompleted := vm.GetStatus().GetFinished() && !hasFailed(vm)
-	return shouldRun(vm) && !isUp(vm) && !hasCompleted
-}
+func isDown(vm *blixardv1.VM) bool { return shouldRun(vm) && !isUp(vm) && !hasCompleted(vm) }
+
+// hasCompleted reports whether a VM has ended by itself without a failure, and its restart policy doesn't restart it.
+func hasCompleted(vm *blixardv1.VM) bool { return vm.GetStatus().GetFinished() && !hasFailed(vm) }
 
 // isNix reports whether the host builds a spec.
 func isNix(spec *blixardv1.VMSpec) bool { return spec.GetFlake() != nil || spec.GetNixos() != nil }

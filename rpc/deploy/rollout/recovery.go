@@ -346,7 +346,10 @@ func (r *Rollout) revertVM(c *Change, from *blixardv1.VMGeneration) []task {
 }
 
 // shouldKeepRunning reports whether a VM must run again after its recovery, even if the failed version has ended.
-func (r *Rollout) shouldKeepRunning(c *Change) bool { return shouldRun(r.vms[c].seen) && !c.group.Job }
+func (r *Rollout) shouldKeepRunning(c *Change) bool {
+	seen := r.vms[c].seen
+	return shouldRun(seen) && !c.returnsWithoutRunning(seen)
+}
 
 // mayHaveWritten reports whether a generation since the last accepted one can write data.
 func (r *Rollout) mayHaveWritten(c *Change) bool {

@@ -19,6 +19,12 @@ func (c *Change) isAddedReplica() bool {
 	return c.record.Added && isNew(c) && c.group.has(isOlder)
 }
 
+// returnsWithoutRunning reports whether a VM in some state gets its earlier spec back, but no restart. Suppose that seed has
+// imported data at the last deploy, and again with this one. To run its earlier version now would import the old data twice.
+func (c *Change) returnsWithoutRunning(vm *blixardv1.VM) bool {
+	return c.group.Job || (c.record.Completed && vm.GetStatus().GetFinished())
+}
+
 // planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
 func (p *Plan) planRollback() error {
 	if len(p.Groups) == 0 {
@@ -73,7 +79,7 @@ func (p *Plan) planRollbackOf(c *Change) error {
 	}
 
 	awaitsRestart := c.Pending && vm.Status.GetGeneration() != vm.Generation
-	mayRestart := shouldRun(vm) && !c.group.Job
+	mayRestart := shouldRun(vm) && !c.returnsWithoutRunning(vm)
 	if mayRestart && (c.Updates() || awaitsRestart) {
 		c.Action = Restart
 	}

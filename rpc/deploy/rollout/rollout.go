@@ -238,7 +238,7 @@ func (r *Rollout) isNeedless(t task) bool {
 	case remove:
 		return isDeleted(vm.changed)
 	case awaitStarted, awaitUp, awaitStable:
-		isRolledBackJob := t.group.Job && r.plan.Options.Rollback && !t.IsContainer() // only a pod runs its jobs again
+		isRolledBackJob := r.plan.Options.Rollback && t.returnsWithoutRunning(t.Before) && !t.IsContainer() // only a pod runs its jobs again
 		return isRolledBackJob || !shouldRun(vm.changed)
 	}
 	return false

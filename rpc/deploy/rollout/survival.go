@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -164,6 +166,28 @@ func (p *Plan) chooseSurvival(c *Change) {
 	// An earlier spec has made the writable layer persistent, so the service can survive only through copies.
 	if RunsImages(spec) && c.copyCount() <= 1 {
 		spec.Copies = cmp.Or(wantedCopyCount, standardCopyCount)
+	}
+}
+
+// withholdCopiesOfCompletedJob takes the default copies back if they are the only change of a VM that has done its work.
+// Copies need a restart, so a deploy of the same source after a machine has joined would repeat that work.
+func (p *Plan) withholdCopiesOfCompletedJob(c *Change) {
+	vm := c.Before
+	if !hasCompleted(vm) || c.Restarts() || c.IsContainer() || c.Spec.GetImage() == nil {
+		return
+	}
+
+	requested := max(p.Options.CopyCount, c.group.Spec.Copies, p.copyCountOfVolumes(c.group.Spec), deferredCopiesOf(vm))
+	getsDefaultCopies := requested == 0 && vm.Spec.Copies == 0 && c.Spec.Copies > 0
+	if !getsDefaultCopies {
+		return
+	}
+
+	without := proto.CloneOf(c.Spec)
+	without.Copies = 0
+	if vmspec.SameGeneration(vm.Spec, without) && !p.getsOtherImage(c) {
+		c.Spec.Copies = 0
+		addOnce(&p.Notes, "%s has finished, and copies would run it again, so it gets them with its next change.", c.group.Name)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -480,6 +481,9 @@ func withDefaultsShown(old *blixardv1.VMSpec, c *rollout.Change) *blixardv1.VMSp
 func diffFields(old, next *blixardv1.VMSpec) (list []string) {
 	oldValues := specfile.Flatten(old)
 	newValues := specfile.Flatten(next)
+	// A plan often ends up in the log of a CI job, so it shows only the values that a viewer may read.
+	oldPublic := specfile.Flatten(resource.Reduce(old))
+	newPublic := specfile.Flatten(resource.Reduce(next))
 	both := maps.Clone(oldValues)
 	maps.Copy(both, newValues)
 
@@ -493,13 +497,13 @@ func diffFields(old, next *blixardv1.VMSpec) (list []string) {
 			continue
 		}
 
-		isVariable := strings.Contains(field, ".env.")
+		isPublic := oldPublic[field] == from && newPublic[field] == to
 		switch {
 		case strings.HasPrefix(name, "files["):
 			list = append(list, "files")
 		case strings.HasPrefix(name, "start_after["):
 			list = append(list, "depends_on")
-		case isVariable || len(from)+len(to) > maxShownValues:
+		case !isPublic || len(from)+len(to) > maxShownValues:
 			list = append(list, name)
 		default:
 			list = append(list, name+" "+arrow(from, to))

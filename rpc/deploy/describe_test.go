@@ -74,3 +74,19 @@ func TestPlanShowsWhatChangesInAVolume(t *testing.T) {
 		}
 	}
 }
+
+func TestPlanShowsNoValueThatMayBeAPassword(t *testing.T) {
+	spec := func(password, user string) *blixardv1.VMSpec {
+		image := &blixardv1.ContainerImage{
+			Args: []string{"redis-server", "--requirepass", password},
+			Env:  map[string]string{"PASSWORD": password},
+			User: user,
+		}
+		return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: image}}
+	}
+
+	got := diffFields(spec("hunter2", "root"), spec("hunter3", "redis"))
+	if want := []string{"args[2]", "env.PASSWORD", "user root → redis"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -227,3 +227,25 @@ secrets: {key: {file: key.txt}}
 		t.Errorf("the local directory has %q", log)
 	}
 }
+
+func TestRollbacksRepeatNoCompletedJob(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	dir := t.TempDir() + "/shop"
+	write := func(version, webVersion string) {
+		writeWorkers(t, dir, webVersion, 1)
+		putFile(t, dir+"/seed.blixard.yaml", `{name: seed, memory: 32MiB, restart_policy: never, process: {argv: [/bin/echo, `+version+`]}}`)
+	}
+	write("hunter1", "one")
+	c.Must("deploy", "-y", dir)
+
+	write("hunter2", "bad")
+	if plan := c.Must("deploy", "--dry-run", dir); !strings.Contains(plan, "argv[1]") || strings.Contains(plan, "hunter") {
+		t.Errorf("the plan shows an argument, or not its change: %s", plan)
+	}
+	write("hunter2", "two")
+	c.Must("deploy", "-y", dir)
+	c.Must("project", "rollback", "shop", "-y")
+	c.expectOutput(`^hunter1\s+hunter2\s*$`, "logs", "--no-saved", "seed")
+	c.awaitOutput(`version one\s*$`, "logs", "--no-saved", "web-1")
+}

@@ -16,6 +16,7 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -239,7 +240,18 @@ func (r *reader) parseVariables(file types.EnvFile, content []byte, others, env 
 	}
 
 	err := dotenv.ParseWithFormat(bytes.NewReader(content), r.Relative(file.Path), others, lookUp, file.Format)
-	return cmp.Or(inFile(r.Relative(file.Path), limitErr), err)
+	return cmp.Or(inFile(r.Relative(file.Path), limitErr), withoutQuotedLine(err))
+}
+
+var quotedLine = regexp.MustCompile(`(?s)(unterminated quoted value|in variable name|Invalid template).*`)
+
+// withoutQuotedLine returns an error of the parser, which may be nil, without the text that it quotes from a file of
+// variables. That is often a password or a line of a key, and the error may end up in the log of a CI job.
+func withoutQuotedLine(err error) error {
+	if err == nil || !quotedLine.MatchString(err.Error()) {
+		return err
+	}
+	return errors.New(quotedLine.ReplaceAllString(err.Error(), "$1"))
 }
 
 // maxIncludes also ends cycles.

@@ -46,7 +46,7 @@ func TestUpRestartsKeptCluster(t *testing.T) {
 	c := &Cluster{t: t}
 	dir := filepath.Join(t.TempDir(), "kept")
 	for i := range 2 { // the second run reuses the kept cluster
-		cmd, text, _ := startDevCluster(c, "", "--nodes", "2", "--dir", dir, "--keep", "--lease", "3s")
+		cmd, text, _ := startDevCluster(c, "", "--nodes", "2", "--dir", dir, "--lease", "3s")
 		_, server, _ := strings.Cut(text, "BLIXARD_SERVER=")
 		server, _, _ = strings.Cut(server, "\n")
 		if i == 0 {
@@ -79,23 +79,6 @@ func TestUpKeepsForeignFiles(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"not a directory"}, "cluster", "dev", "--nodes", "1", "--dir", mine)
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 || entries[0].Name() != "mine" {
 		t.Fatalf("what is left: %v, %v", entries, err)
-	}
-	if err := os.Remove(mine); err != nil {
-		t.Fatal(err)
-	}
-	cmd, text, _ := startDevCluster(c, "", "--nodes", "1", "--dir", dir)
-	if !strings.Contains(text, "removed at the end") {
-		t.Errorf("up says %s", text)
-	}
-	if err := os.WriteFile(mine, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	cmd.Process.Signal(os.Interrupt)
-	if err := cmd.Wait(); err != nil {
-		t.Errorf("up ended with %v", err)
-	}
-	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 || entries[0].Name() != "mine" {
-		t.Errorf("what is left: %v, %v", entries, err)
 	}
 }
 

@@ -35,14 +35,13 @@ type DevConfig struct {
 //	DIR/up.lock   held while the cluster runs
 //	DIR/n1        the data and the log of a node
 type DevCluster struct {
-	// DevConfig has the absolute path in Dir. Keep is also true if the cluster existed before.
+	// DevConfig has the absolute path in Dir. Keep is also true if the user has named Dir.
 	DevConfig
 	Nodes []*Node
 
-	out        Output
-	temporary  bool // the user has not named Dir
-	createdDir bool
-	lock       *os.File
+	out       Output
+	temporary bool // the user has not named Dir
+	lock      *os.File
 }
 
 // devState is DIR/up.json.
@@ -62,6 +61,7 @@ const (
 // The caller closes the cluster.
 func OpenDevCluster(cfg DevConfig, out Output) (*DevCluster, error) {
 	d := &DevCluster{DevConfig: cfg, out: out, temporary: cfg.Dir == ""}
+	d.Keep = cfg.Keep || !d.temporary
 	err := d.ensureDir()
 	if err != nil {
 		return nil, err
@@ -82,7 +82,6 @@ func OpenDevCluster(cfg DevConfig, out Output) (*DevCluster, error) {
 // Close may clear it.
 func (d *DevCluster) ensureDir() (err error) {
 	if d.temporary {
-		d.createdDir = true
 		d.Dir, err = os.MkdirTemp("", devDirPrefix)
 		return err
 	}
@@ -94,7 +93,6 @@ func (d *DevCluster) ensureDir() (err error) {
 	}
 	entries, err := os.ReadDir(d.Dir)
 	if errors.Is(err, os.ErrNotExist) {
-		d.createdDir = true
 		return os.MkdirAll(d.Dir, 0o700)
 	}
 	if err != nil {
@@ -117,7 +115,6 @@ func (d *DevCluster) stateFile() string { return filepath.Join(d.Dir, devStateFi
 // loadNodes reads the nodes of a kept cluster, or creates new ones.
 func (d *DevCluster) loadNodes() error {
 	if exists(d.stateFile()) {
-		d.Keep = true
 		var state devState
 		if err := readJSON(d.stateFile(), &state); err != nil {
 			return fmt.Errorf("%s: %w; remove the directory, or name another with --dir", d.stateFile(), err)
@@ -159,7 +156,7 @@ func (d *DevCluster) start(ctx context.Context) ([]*blixardv1.Node, error) {
 	if err := d.startDaemons(); err != nil {
 		return nil, err
 	}
-	state := devState{Protected: d.Keep || !d.temporary, Nodes: d.Nodes}
+	state := devState{Protected: d.Keep, Nodes: d.Nodes}
 	if err := writeJSON(d.stateFile(), state); err != nil {
 		return nil, err
 	}
@@ -308,16 +305,14 @@ func (d *DevCluster) Close() error {
 	return errors.Join(errs...)
 }
 
-// removeFiles removes the files of the cluster, and the directory if it is new and has no other files.
+// removeFiles removes the files of the cluster, and its temporary directory if that has no other files.
 func (d *DevCluster) removeFiles() error {
 	errs := []error{os.RemoveAll(d.stateFile()), os.RemoveAll(d.lockFile())}
 	for _, n := range d.Nodes {
 		errs = append(errs, os.RemoveAll(filepath.Join(d.Dir, n.Name)))
 	}
-	if d.createdDir {
-		if err := os.Remove(d.Dir); !errors.Is(err, unix.ENOTEMPTY) {
-			errs = append(errs, err)
-		}
+	if err := os.Remove(d.Dir); !errors.Is(err, unix.ENOTEMPTY) {
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

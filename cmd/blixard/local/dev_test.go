@@ -23,7 +23,7 @@ func openDev(t *testing.T, cfg DevConfig) *DevCluster {
 func TestDevClusterIsLockedAndKept(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	dir := filepath.Join(t.TempDir(), "new")
-	first := openDev(t, DevConfig{Size: 2, Dir: dir, Keep: true})
+	first := openDev(t, DevConfig{Size: 2, Dir: dir})
 	if _, err := OpenDevCluster(DevConfig{Size: 2, Dir: dir}, Output{}); err == nil || !strings.Contains(err.Error(), "another 'blixard cluster dev'") {
 		t.Errorf("a second cluster in the directory: %v", err)
 	}

@@ -21,8 +21,8 @@ import (
 // directories.
 type DevClusterCmd struct {
 	Nodes     int           `default:"3" help:"Number of nodes."`
-	Dir       string        `placeholder:"DIR" help:"Directory for all data (default: a temporary one). An existing cluster in it is started again."`
-	Keep      bool          `help:"Keep the files at the end. Without this, a new cluster is deleted, also in --dir."`
+	Dir       string        `placeholder:"DIR" help:"Directory that keeps all data (default: a temporary one). An existing cluster in it is started again."`
+	Keep      bool          `help:"Keep the temporary directory at the end."`
 	Lease     time.Duration `placeholder:"4s" help:"Lease duration (default 4s). VMs that can't be suspended, as without root, have at least 15s."`
 	AllowPath []string      `placeholder:"DIR" help:"Directory that VMs may share (vm create --share). Repeatable."`
 	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Flags to pass to each 'blixard serve'."`

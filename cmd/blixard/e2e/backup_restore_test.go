@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -246,4 +247,20 @@ func TestDeletedFlakeVMReturnsWithItsHostKey(t *testing.T) {
 		t.Errorf("the key is %s, want %s", restored, key)
 	}
 	c.awaitNoLeftovers()
+}
+
+func TestBackupRestoreThatLeavesOutADeviceIsPartial(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.Must("deploy", "-y", writeCounter(t, "pwd;"))
+	c.awaitOutput(`start 1`, "logs", "--no-saved", "db")
+	directory := strings.Fields(c.Must("logs", "--no-saved", "db"))[0]
+	if err := syscall.Mknod(directory+"/whiteout", syscall.S_IFCHR, 0); err != nil {
+		t.Skip(err)
+	}
+	c.enableBackups()
+
+	c.Fails(failure.ExitPartial, []string{`the device "whiteout" in the disk directory of db`}, "backup", "restore", "db")
+	c.awaitOutput(`start 2\s*$`, "logs", "--no-saved", "db")
 }

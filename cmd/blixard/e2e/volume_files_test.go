@@ -73,6 +73,37 @@ func TestTransferThatLeavesSomethingOutIsPartial(t *testing.T) {
 	}
 }
 
+func TestCopiesWithARealGuestNameWhatTheyLeaveOut(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	guestFiles(t)
+	c := upForImages(t, 1)
+	c.importImage("debian:12")
+	dir := t.TempDir()
+	putFile(t, dir+"/in/file", "text")
+	orPanic(0, syscall.Mknod(dir+"/in/local.sock", syscall.S_IFSOCK|0o600, 0))
+	c.Fails(failure.ExitPartial, []string{`the socket "local.sock"`}, "volume", "import", "data", dir+"/in", "--size", "64MiB")
+
+	c.Must("run", "-d", "--name", "db", "-v", "data:/data", "--stop-timeout", "1", "debian:12", "sleep", "10000")
+	c.Must("exec", "db", "perl", "-MSocket", "-e", `socket(S, AF_UNIX, SOCK_STREAM, 0); bind(S, pack_sockaddr_un("/data/db.sock")) or die`)
+	c.Fails(failure.ExitPartial, []string{`the socket "data/db.sock"`}, "cp", "db:/data", dir+"/out")
+
+	var files bytes.Buffer
+	archive := tar.NewWriter(&files)
+	orPanic(0, archive.WriteHeader(&tar.Header{Name: "noted", PAXRecords: map[string]string{"SCHILY.xattr.unknown.note": "a"}}))
+	orPanic(0, archive.Close())
+	r := runAndCapture(t, c.Command(t.Context(), "cp", "-", "db:/data"), files.String())
+	if r.code != failure.ExitPartial || !strings.Contains(r.err, `the attribute "unknown.note" of "noted"`) {
+		t.Errorf("a copy into the VM: %v", r)
+	}
+
+	c.Must("stop", "db")
+	c.Fails(failure.ExitPartial, []string{`the socket "db.sock"`}, "volume", "export", "data", dir+"/out.tar")
+	if got := c.shellIn(dir, "cat out/file; tar tf out.tar"); got != "text./\nfile\nnoted\n" {
+		t.Errorf("the copies have %q", got)
+	}
+}
+
 // interruptImport sends a signal to an import whose guest is receiving a file, and waits until its VM is gone.
 func (c *Cluster) interruptImport(volume string, signal os.Signal) {
 	cmd := c.Command(c.t.Context(), "volume", "import", volume, "-", "--replace")

@@ -17,7 +17,7 @@ import (
 
 // readArchive returns the images in an uncompressed archive, which must stay open while they are used.
 func readArchive(f io.ReadSeeker, at io.ReaderAt) ([]*Image, error) {
-	a := archive{at: at, files: map[string]section{}}
+	a := archive{at: at, files: map[string]section{}, jsonBytes: new(int64)}
 	if err := a.indexFiles(f); err != nil {
 		return nil, err
 	}
@@ -35,6 +35,8 @@ func readArchive(f io.ReadSeeker, at io.ReaderAt) ([]*Image, error) {
 type archive struct {
 	at    io.ReaderAt
 	files map[string]section
+	// jsonBytes is the sum of what readSmall has read.
+	jsonBytes *int64
 }
 
 type section struct{ offset, size int64 }
@@ -42,6 +44,9 @@ type section struct{ offset, size int64 }
 const (
 	maxArchiveFiles  = 10_000
 	maxArchiveImages = 256
+	// maxArchiveJSON limits the manifests and configurations together, because each image can name the same large one.
+	maxArchiveJSON = 16 << 20
+	maxImageNames  = 1000
 )
 
 // checkImageCount rejects an archive without images, or with too many.
@@ -74,6 +79,10 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 
 		if len(a.files)+len(links) == maxArchiveFiles {
 			return fmt.Errorf("%w: the archive has more than %d files", ErrLimit, maxArchiveFiles)
+		}
+
+		if len(header.Name) > maxPath || len(header.Linkname) > maxPath {
+			return fmt.Errorf("%w: the path %.80q or its target has more than %d bytes", ErrLimit, header.Name, maxPath)
 		}
 
 		name := cleanPath(header.Name)
@@ -119,6 +128,11 @@ func (a archive) readSmall(name string) ([]byte, error) {
 	if r.Size() > maxConfig {
 		return nil, fmt.Errorf("%w: %.200q has %d bytes", ErrLimit, name, r.Size())
 	}
+
+	*a.jsonBytes += r.Size()
+	if *a.jsonBytes > maxArchiveJSON {
+		return nil, fmt.Errorf("%w: the manifests and configurations of the archive have more than %d MiB", ErrLimit, maxArchiveJSON>>20)
+	}
 	return io.ReadAll(r)
 }
 
@@ -154,6 +168,9 @@ func (a archive) readDocker() ([]*Image, error) {
 
 	var images []*Image
 	for _, manifest := range manifests {
+		if len(manifest.RepoTags) > maxImageNames {
+			return nil, fmt.Errorf("%w: it has more than %d names", ErrLimit, maxImageNames)
+		}
 		config, err := a.readSmall(manifest.Config)
 		if err != nil {
 			return nil, err

@@ -36,6 +36,9 @@ var DefaultLimits = Limits{Bytes: 64 << 30, Files: 4 << 20}
 // maxConfig is the size of the largest configuration or manifest that is read.
 const maxConfig = 4 << 20
 
+// maxLayers is 16 times the limit of Docker.
+const maxLayers = 2048
+
 // Image is a container image that can be read.
 type Image struct {
 	// ID is the SHA-256 of the configuration, so equal images have equal IDs.
@@ -130,6 +133,10 @@ func parseEnv(entries []string) map[string]string {
 func newLayers(diffIDs []v1.Hash) ([]layer, error) {
 	if len(diffIDs) == 0 {
 		return nil, fmt.Errorf("%w: it has no layers", ErrInvalid)
+	}
+
+	if len(diffIDs) > maxLayers {
+		return nil, fmt.Errorf("%w: it has more than %d layers", ErrLimit, maxLayers)
 	}
 
 	var layers []layer

@@ -84,7 +84,7 @@ func unpackArchive(request importRequest, input io.Reader, files []*os.File) (fo
 		return nil, err
 	}
 	if size > request.MaxBytes {
-		return nil, ErrLimit
+		return nil, fmt.Errorf("%w: the archive unpacks to more than %d MiB", ErrLimit, request.MaxBytes>>20)
 	}
 
 	images, err := readArchive(scratch, scratch)
@@ -112,6 +112,11 @@ type convertRequest struct {
 // Write writes the files of the image as an EROFS file system, whose bytes depend only on the image.
 // After an error, f is incomplete.
 func (i *Image) Write(ctx context.Context, f *os.File, limits Limits) error {
+	// An image can name one layer many times, and a layer can be large although it unpacks to nothing.
+	if i.Size > limits.Bytes {
+		return fmt.Errorf("%w: its layers have more than %d MiB", ErrLimit, limits.Bytes>>20)
+	}
+
 	request := convertRequest{ID: i.ID, Limits: limits}
 	for _, l := range i.layers {
 		request.DiffIDs = append(request.DiffIDs, l.diffID)

@@ -27,14 +27,15 @@ type tree struct {
 }
 
 const (
-	whiteout     = ".wh."
-	opaque       = ".wh..wh..opq"
-	maxPath      = 4095
-	maxName      = 255
-	maxLinks     = 40 // symbolic links in one path, as in the kernel
-	maxPathDepth = 255
-	entryBytes   = 256 // bytes of names and attributes that count as one more entry
-	recordBytes  = 48  // memory overhead of an attribute
+	whiteout      = ".wh."
+	opaque        = ".wh..wh..opq"
+	maxPath       = 4095
+	maxName       = 255
+	maxLinks      = 40 // symbolic links in one path, as in the kernel
+	maxPathDepth  = 255
+	entryBytes    = 256 // bytes of names and attributes that count as one more entry
+	followedBytes = 64  // bytes in the target of a link that count as an entry, each time that a path leads through it
+	recordBytes   = 48  // memory overhead of an attribute
 )
 
 func newTree(w *erofs.Writer, limits Limits) *tree {
@@ -185,6 +186,10 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 // applyWhiteout applies an entry of a directory whose name starts with the prefix of whiteouts.
 func (t *tree) applyWhiteout(dir *erofs.Inode, name string) {
 	if name == opaque {
+		if t.cleared[dir] {
+			return
+		}
+		t.cleared[dir] = true
 		for entry := range dir.Entries {
 			t.hideLower(dir, entry)
 		}
@@ -355,6 +360,9 @@ func (t *tree) resolveDir(parts []string) (*erofs.Inode, error) {
 			links++
 			if links > maxLinks {
 				return nil, fmt.Errorf("%w: the path leads through too many links", ErrInvalid)
+			}
+			if err := t.countFiles(len(entry.Target) / followedBytes); err != nil {
+				return nil, err
 			}
 			if path.IsAbs(entry.Target) {
 				stack = stack[:1]

@@ -27,6 +27,9 @@ type document struct {
 func (r *reader) readDocuments(path string, env types.Mapping) ([]byte, error) {
 	file := r.Relative(path)
 	content, err := r.machine.ReadFile(path)
+	if err := specfile.CheckValueCount(file, content); err != nil {
+		return nil, err
+	}
 	r.AddSource(path, content, slices.Contains(r.mainFiles, path))
 	r.malformed[file] = specfile.SyntaxError(file, content)
 

@@ -14,6 +14,29 @@ import (
 
 var parserPrefix = regexp.MustCompile(`^(?:yaml: )?(?:line \d+: )?`)
 
+// Each value of YAML, except the first, needs one of the separators. The parser uses about 300 bytes for a value, and has
+// no limit of its own, so they are counted before it runs. That includes those in strings and comments.
+const (
+	separators    = ",:-?[{"
+	maxSeparators = 500_000
+)
+
+// CheckValueCount returns an [*Error] if a file may have so many values that it must not be parsed.
+func CheckValueCount(file string, content []byte) error {
+	count := 0
+	for _, separator := range []byte(separators) {
+		count += bytes.Count(content, []byte{separator})
+	}
+	if count <= maxSeparators {
+		return nil
+	}
+	return &Error{
+		Position: Position{File: file},
+		Message:  fmt.Sprintf("the file has too many values: more than %d of the characters %s", maxSeparators, separators),
+		Advice:   "divide the file, or move long lists and texts into mounted files",
+	}
+}
+
 // SyntaxError returns the first mistake in the YAML syntax of a file as an [*Error], or nil.
 func SyntaxError(file string, content []byte) error {
 	message := parserMessage(content)
@@ -59,6 +82,10 @@ func parserMessage(content []byte) string {
 // parseDocuments returns the documents of a file that are not empty, without aliases and merge keys.
 // Anchors stay valid in later documents, so the VMs of a file can share fields.
 func parseDocuments(file string, content []byte) (docs []*yaml.Node, err error) {
+	if err := CheckValueCount(file, content); err != nil {
+		return nil, err
+	}
+
 	e := &expander{file: file, open: map[*yaml.Node]bool{}}
 	decoder := yaml.NewDecoder(bytes.NewReader(content))
 	for {

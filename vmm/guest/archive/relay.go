@@ -36,7 +36,7 @@ func (relay Relay) Copy(w io.Writer, r io.Reader) error {
 	out := tar.NewWriter(w)
 	names := renamer{Relay: relay, links: map[string]bool{}}
 	for {
-		header, err := in.Next()
+		header, err := nextEntry(in)
 		if err == io.EOF {
 			break
 		}
@@ -69,8 +69,8 @@ func (relay Relay) Copy(w io.Writer, r io.Reader) error {
 	return out.Close()
 }
 
-// maxLinkBytes limits the memory for the names of an archive's symbolic links: several million.
-const maxLinkBytes = 512 << 20
+// maxLinkBytes limits the memory for the names of an archive's symbolic links: over a million.
+const maxLinkBytes = 192 << 20
 
 type renamer struct {
 	Relay
@@ -126,13 +126,13 @@ func (r *renamer) addLink(name string) error {
 // rename returns the new name of an entry. As in tar, a slash at the beginning is ignored.
 func (r *renamer) rename(name string) (string, error) {
 	below, err := filepath.Rel(path.Join("top", r.From), "top/"+name)
-	if err != nil || !filepath.IsLocal(below) || len(below) > maxPath {
+	if err != nil || !filepath.IsLocal(below) {
 		return "", fmt.Errorf("the archive has the entry %.200q, which is outside of its directory", name)
 	}
 
 	renamed := path.Join(r.To, below)
-	for parent := path.Dir(renamed); parent != "."; parent = path.Dir(parent) {
-		if r.links[parent] {
+	for end := range len(renamed) {
+		if renamed[end] == '/' && r.links[renamed[:end]] {
 			return "", fmt.Errorf("the archive has the entry %.200q, which is behind a symbolic link", name)
 		}
 	}

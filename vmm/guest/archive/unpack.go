@@ -45,6 +45,23 @@ const maxDirectoryBytes = 512 << 20
 // maxPath limits the name of an entry, in bytes.
 const maxPath = 4096
 
+// maxFileBytes is the largest file of ext4. The holes of a sparse entry are read as zeros, so one header could take years.
+const maxFileBytes = 16 << 40
+
+// nextEntry returns the next header of an archive, unless that exceeds a limit.
+func nextEntry(archive *tar.Reader) (*tar.Header, error) {
+	header, err := archive.Next()
+	switch {
+	case err != nil:
+		return nil, err
+	case len(header.Name) > maxPath || len(header.Linkname) > maxPath:
+		return nil, fmt.Errorf("the path %.200q or its target has more than %d bytes", header.Name, maxPath)
+	case header.Size > maxFileBytes:
+		return nil, fmt.Errorf("the file %.200q has more than %d TiB", header.Name, maxFileBytes>>40)
+	}
+	return header, nil
+}
+
 // Unpack unpacks an archive in dest, if that is a directory. Otherwise, the top entry becomes dest.
 //
 // The archive is not trusted. No entry is written outside of the top entry, whatever links the archive
@@ -52,7 +69,7 @@ const maxPath = 4096
 // their modes and owners.
 func Unpack(r io.Reader, dest string, o Options) error {
 	archive := tar.NewReader(r)
-	first, err := archive.Next()
+	first, err := nextEntry(archive)
 	if err == io.EOF {
 		return errors.New("the archive is empty")
 	}
@@ -141,7 +158,7 @@ func checkTopEntry(path string, top *tar.Header) error {
 
 // unpackBelowTop unpacks the entries after the top entry, which has been written at path.
 func (u *unpacker) unpackBelowTop(path string, top *tar.Header) error {
-	next, err := u.archive.Next()
+	next, err := nextEntry(u.archive)
 	if err == io.EOF {
 		return nil
 	}
@@ -177,7 +194,7 @@ func (u *unpacker) unpackInto(dir string, header *tar.Header) error {
 			return err
 		}
 
-		header, err = u.archive.Next()
+		header, err = nextEntry(u.archive)
 		if err == io.EOF {
 			return u.finishDirectories(root)
 		}
@@ -205,7 +222,7 @@ func (u *unpacker) nameBelowTop(name string) (string, error) {
 	}
 
 	isInside := top == u.Top && filepath.IsLocal(below)
-	if !isInside || len(below) > maxPath {
+	if !isInside {
 		return "", fmt.Errorf("the archive has the entry %.200q, which is outside of %q", name, u.Top)
 	}
 	return below, nil

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/proto/advice"
@@ -185,7 +185,7 @@ func ReadCA(file string) (string, error) {
 		return "", nil
 	}
 
-	content, err := os.ReadFile(file)
+	content, err := draft.ReadTextFile(file)
 	if err != nil {
 		return "", failure.Usagef("--ca: %v", err)
 	}

@@ -1,6 +1,7 @@
 package draft
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -12,7 +13,27 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
-const maxSpecFile = 4 << 20
+// maxTextBytes limits each file that a command reads into memory, such as a spec file or a file of variables.
+const maxTextBytes = 4 << 20
+
+// ReadText returns all of r, which may be endless, or an error if it exceeds maxTextBytes. name is for that error.
+func ReadText(r io.Reader, name string) ([]byte, error) {
+	content, err := io.ReadAll(io.LimitReader(r, maxTextBytes+1))
+	if len(content) > maxTextBytes {
+		return nil, fmt.Errorf("%s is larger than the limit of %s", name, output.Bytes(maxTextBytes))
+	}
+	return content, err
+}
+
+// ReadTextFile is ReadText for a path that the user has named, which may be a pipe.
+func ReadTextFile(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return ReadText(f, path)
+}
 
 // ReadSpecs returns the drafts of a spec file; "-" is standard input.
 func ReadSpecs(path string, stdin io.Reader) (drafts []*VM, err error) {
@@ -42,25 +63,16 @@ func ReadMessage(path string, stdin io.Reader, d *VM, m proto.Message) error {
 
 // readFile returns the content of a file, its name for errors, and its directory.
 func readFile(path string, stdin io.Reader) (content []byte, name, dir string, err error) {
-	in := stdin
-	name = "standard input"
-	if path != "-" {
-		f, err := os.Open(path)
-		if err != nil {
-			return nil, "", "", failure.Usagef("%v", err)
-		}
-		defer f.Close()
-		in = f
+	if path == "-" {
+		name = "standard input"
+		content, err = ReadText(stdin, name)
+	} else {
 		name = path
 		dir = filepath.Dir(path)
+		content, err = ReadTextFile(path)
 	}
-
-	content, err = io.ReadAll(io.LimitReader(in, maxSpecFile+1))
 	if err != nil {
-		return nil, "", "", failure.Usagef("%s: %v", name, err)
-	}
-	if len(content) > maxSpecFile {
-		return nil, "", "", failure.Usagef("%s is larger than the limit of %s for specs", name, output.Bytes(maxSpecFile))
+		return nil, "", "", failure.Usagef("%v", err)
 	}
 	return content, name, dir, nil
 }

@@ -143,7 +143,7 @@ func readIfGiven(field, path *string) error {
 	if path == nil {
 		return nil
 	}
-	content, err := os.ReadFile(cmp.Or(*path, os.DevNull))
+	content, err := draft.ReadTextFile(cmp.Or(*path, os.DevNull))
 	*field = string(content)
 	return err
 }

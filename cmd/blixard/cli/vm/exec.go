@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -144,7 +145,7 @@ func (f *EnvFlags) readEnv() (map[string]string, error) {
 // readLines returns the lines of the files of a flag, except for empty lines and comments.
 func readLines(flag string, files []string) (lines []string, _ error) {
 	for _, file := range files {
-		text, err := os.ReadFile(file)
+		text, err := draft.ReadTextFile(file)
 		if err != nil {
 			return nil, failure.Usagef("%s: %v", flag, err)
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
@@ -45,7 +44,7 @@ func (c *renderCmd) Run(ctx context.Context, flags *cmdclient.Flags, t *output.T
 
 	pins := nixflake.Pins{Nixpkgs: c.Nixpkgs, FlakeParts: c.FlakeParts, Microvm: c.Microvm, Modules: c.BlixardModules}
 	if c.Lock != "" {
-		lock, err := os.ReadFile(c.Lock)
+		lock, err := draft.ReadTextFile(c.Lock)
 		if err != nil {
 			return failure.Usagef("--lock: %v", err)
 		}

@@ -267,7 +267,7 @@ func readDockerignore(build *specfile.Build) []byte {
 		}
 	}
 
-	content, _ := os.ReadFile(filepath.Join(build.Context, ".dockerignore"))
+	content, _ := draft.ReadTextFile(filepath.Join(build.Context, ".dockerignore"))
 	return content
 }
 

@@ -3,7 +3,6 @@ package project
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -18,9 +17,10 @@ import (
 
 // machine limits a project to its directory and to the paths that the user has named, and records the paths in use.
 type machine struct {
-	dir     string
-	allowed []string
-	used    map[string]bool
+	dir       string
+	allowed   []string
+	used      map[string]bool
+	readBytes int
 }
 
 // allowOptions permits the paths of the command line, and returns its files as absolute paths.
@@ -139,14 +139,21 @@ func (m *machine) ReadFile(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	content, err := readLimited(path)
-	if err == nil {
-		m.used[path] = true
+	if m.readBytes > maxReadBytes {
+		return nil, fmt.Errorf("the project reads more than %s of files, if each use of a file counts", output.Bytes(maxReadBytes))
 	}
-	return content, err
+	content, err := readLimited(path)
+	if err != nil {
+		return nil, err
+	}
+
+	m.used[path] = true
+	m.readBytes += len(content)
+	return content, nil
 }
 
-const maxFileBytes = 4 << 20
+// maxReadBytes limits the sum of all reads, because a project can name one large file thousands of times.
+const maxReadBytes = 128 << 20
 
 // readLimited returns the content of a regular file that defines a project.
 func readLimited(path string) ([]byte, error) {
@@ -155,12 +162,7 @@ func readLimited(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-
-	content, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
-	if len(content) > maxFileBytes {
-		return nil, fmt.Errorf("%s is larger than the limit of %s", path, output.Bytes(maxFileBytes))
-	}
-	return content, err
+	return draft.ReadText(f, path)
 }
 
 func (m *machine) SystemFile(path string) (string, *specfile.File) {

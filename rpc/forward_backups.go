@@ -20,6 +20,7 @@ var readsRepository = map[string]bool{
 	blixardv1connect.BackupServiceListBackupsProcedure:      true,
 	blixardv1connect.RestoreServiceRestoreBackupProcedure:   true,
 	blixardv1connect.RestoreServiceGetProjectFilesProcedure: true,
+	blixardv1connect.RestoreServiceReadShareProcedure:       true,
 	blixardv1connect.BackupServiceDeleteBackupsProcedure:    true,
 }
 

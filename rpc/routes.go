@@ -127,7 +127,7 @@ func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend
 	add(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
 	add(blixardv1connect.NewAlertServiceHandler(api.NewAlertService(store, changes, s.Keys, &s.Notifier), opts))
 	add(blixardv1connect.NewIngressServiceHandler(s.Ingress, opts))
-	add(blixardv1connect.NewBackupServiceHandler(api.NewBackupService(store, changes, s.Repositories), opts))
+	add(blixardv1connect.NewBackupServiceHandler(api.NewBackupService(store, changes, s.Repositories, s.Hosts), opts))
 	add(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
 	add(blixardv1connect.NewDiskServiceHandler(diskService, opts))
 	add(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))

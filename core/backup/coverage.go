@@ -67,7 +67,12 @@ func (g Gap) String() string {
 // by name, and the cluster. If backups are not enabled, the result shows what they would cover.
 func Coverage(s State) (subjects []Subject, gaps []Gap) {
 	s.VMs("", func(vm *logv1.VM) bool {
-		gaps = append(gaps, gapsOfVM(vm)...)
+		var paths vmspec.BackupPaths
+		if _, isSaved := subjectOfVM(s, vm); isSaved {
+			paths = PathsOf(s, vm)
+		}
+		isSavedShare := func(gap Gap) bool { return gap.Reason == HostPath && paths.Saves(gap.Detail) }
+		gaps = append(gaps, slices.DeleteFunc(gapsOfVM(vm), isSavedShare)...)
 		return true
 	})
 	for volume := range s.Volumes {

@@ -7,8 +7,8 @@
 //	                    ▼             ▼          │                         ▼
 //	                   gaps        Problems ◄────┴─── statuses ◄──── RecordBackupOp
 //
-// A subject is what one backup saves: a VM with the volumes that it writes, any other volume, or the cluster's
-// state. The pruning is scheduled, repeated and reported in the same way, so it is a subject too.
+// A subject is what one backup saves: a VM with the volumes and the shares that it writes, any other volume, or the
+// cluster's state. The pruning is scheduled, repeated and reported in the same way, so it is a subject too.
 //
 // The state has no queue and no timer. It stores when each VM and volume was last saved, and when a user last
 // requested a backup. All else follows from that and a [Clock]. So each server finds the same work after any failure,
@@ -50,6 +50,7 @@ type State interface {
 	VolumeUses(uid string) iter.Seq2[*logv1.VM, bool]
 	Snapshots(yield func(*logv1.VMSnapshot) bool)
 	Nodes(yield func(*logv1.Node) bool)
+	Node(id uint64) *logv1.Node
 	NodeByName(name string) *logv1.Node
 	Sessions(yield func(*logv1.Session) bool)
 	Session(id uint64) *logv1.Session

@@ -16,6 +16,8 @@ const (
 	Failed ProblemKind = "Failed"
 	// Overdue means that a subject has been due for 6 hours or a whole period of its schedule, without a recorded failure.
 	Overdue ProblemKind = "Overdue"
+	// Incomplete lasts while the newest backup of a VM lacks a path that the VM writes, and that has not opted out.
+	Incomplete ProblemKind = "Incomplete"
 	// MissedChange lasts until the next backup of the subject, which reads each piece again, finds no such change.
 	MissedChange ProblemKind = "MissedChange"
 	// OtherWriter lasts from a pruning that finds backups of another cluster or generation until an admin confirms its end.
@@ -93,6 +95,10 @@ func problemsOf(s State, subject Subject, clock Clock) (problems []Problem) {
 		add(Overdue, work+" has been due for "+describeSeconds(delay), overdueAdvice(s, subject))
 	}
 
+	// A volume has the result of the VM with which it was last saved.
+	if saved := status.GetSaved(); IsIncomplete(saved) && subject.Kind == KindVM {
+		add(Incomplete, work+" is incomplete: "+saved.Warning, saved.Advice)
+	}
 	if status.GetSaved().GetMissedChange() {
 		add(MissedChange, work+" has found a change that was not tracked; the newest backup has it, but earlier ones may lack it",
 			"check the host's disk, and that no other program writes the files of volumes; then run 'blixard backup create'")

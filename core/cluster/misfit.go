@@ -175,8 +175,9 @@ func (s *State) misfitPlacement(vm *logv1.VM) (list []Misfit) {
 	if s.hasLostShare(vm) {
 		list = append(list, Misfit{
 			Subject: "vm/" + vm.Name,
-			Message: "it has used " + s.tyingPath(vm) + " on an old host, which no backup has",
-			Advice:  "provide the directory on a host that allows it, and run 'blixard vm restart " + vm.Name + "'",
+			Message: "it has used " + s.tyingPath(vm) + " on an old host",
+			Advice: "provide the directory on a host that allows it ('blixard backup restore vm/" + vm.Name + " --to DIRECTORY' copies a saved share), " +
+				"and run 'blixard vm restart " + vm.Name + "'",
 		})
 		vm = copyVM(vm)
 		vm.ShareNodeId = 0

@@ -239,9 +239,13 @@ func TestTiesOfAFlakeComeWithTheirRemedies(t *testing.T) {
 	}
 }
 
-func TestBackupScheduleIsRefusedIfAllDataAreInShares(t *testing.T) {
+func TestBackupScheduleIsRefusedIfAllDataAreInImagesOfTheHost(t *testing.T) {
 	s := pathScene(t)
-	spec := flakeSpec(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/var"}}})
+	withShare := flakeSpec(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/var", Kind: blixardv1.MountKind_MOUNT_KIND_9P}}})
+	withShare.Backup = "hourly"
+	s.accept(&logv1.CreateVMOp{Name: "mail", Spec: withShare})
+
+	spec := flakeSpec(&blixardv1.MicrovmConfig{Mounts: []*blixardv1.MicrovmMount{{Source: "/srv/db.img", Kind: blixardv1.MountKind_MOUNT_KIND_IMAGE}}})
 	s.accept(&logv1.CreateVMOp{Name: "db", Spec: spec})
 
 	spec = clone(spec)

@@ -401,6 +401,7 @@ func (tx *tx) keepSpec(old *logv1.VM, next *logv1.Generation, options change) *l
 	concernsHost := !logv1.Equal(vm.Spec, old.Spec) // these two decide about the lease, and about the next start
 	vm.Spec.Backup = next.Spec.Backup
 	vm.Spec.BackupSystem = next.Spec.BackupSystem
+	vm.Spec.BackupExclude = next.Spec.BackupExclude
 	vm.WrittenSpec = next.WrittenSpec
 
 	if resp := addReusedOriginals(vm, options.reuse); resp != nil {

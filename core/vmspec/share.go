@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -90,26 +89,9 @@ func DataPaths(spec *blixardv1.VMSpec, runner *logv1.Runner) (paths []string) {
 	return paths
 }
 
-// WrittenPaths returns the shares and the images of its host that a guest may write. No backup or copy contains them.
+// WrittenPaths returns the shares and the images of its host that a guest may write. No copy contains them.
 func WrittenPaths(spec *blixardv1.VMSpec) []bootspec.PathUse {
 	return slices.DeleteFunc(bootspec.PathUses(spec, nil), func(use bootspec.PathUse) bool { return use.ReadOnly })
-}
-
-// HasBackupSchedule reports whether a spec asks for backups itself.
-func HasBackupSchedule(spec *blixardv1.VMSpec) bool {
-	return spec.GetBackup() != "" && spec.Backup != calendar.Off
-}
-
-// CheckBackupHasData refuses a schedule in the spec of a VM that has all its data in paths of its host.
-func CheckBackupHasData(name string, spec *blixardv1.VMSpec) *logv1.Error {
-	written := WrittenPaths(spec)
-	switch {
-	case !HasBackupSchedule(spec) || len(written) == 0 || hasDisks(spec):
-		return nil
-	case written[0].Importable:
-		return text.Invalid("spec.backup", text.BackupOfHostData, name, written[0].Path)
-	}
-	return text.Invalid("spec.backup", text.BackupOfShare, written[0].Path)
 }
 
 // hasDisks reports whether a VM has a disk or a volume. Each container has its writable layer.

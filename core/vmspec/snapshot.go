@@ -69,6 +69,7 @@ func SameEndpoints(a, b *blixardv1.VMSpec) bool {
 // handle on_host_loss, because it depends on the volumes.
 func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.Backup = from.Backup
+	to.BackupExclude = from.BackupExclude
 	to.BackupSystem = from.BackupSystem
 	to.Copies = from.Copies
 	to.CpuShares = from.CpuShares

@@ -76,12 +76,13 @@ func clearPortsAndAliases(interfaces []*blixardv1.Interface) {
 	}
 }
 
-// SameGeneration reports whether two specs differ at most in backup, backup_system, on_host_loss and start_after. No running
+// SameGeneration reports whether two specs differ at most in the fields for backups, on_host_loss and start_after. No running
 // instance depends on these fields, so their change creates no generation.
 func SameGeneration(a, b *blixardv1.VMSpec) bool {
 	b = logv1.Shallow(b)
 	b.Backup = a.GetBackup()
 	b.BackupSystem = cmp.Or(a, b).BackupSystem
+	b.BackupExclude = a.GetBackupExclude()
 	b.OnHostLoss = a.GetOnHostLoss()
 	b.StartAfter = a.GetStartAfter()
 	return logv1.Equal(a, b)
@@ -97,6 +98,7 @@ func WithDataPoliciesOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	for _, spec := range []*blixardv1.VMSpec{g.Spec, cmp.Or(g.WrittenSpec, g.Spec)} {
 		spec.Backup = written.Backup
 		spec.BackupSystem = written.BackupSystem
+		spec.BackupExclude = written.BackupExclude
 		if allowsReplace(spec) && written.OnHostLoss == wait {
 			spec.OnHostLoss = wait
 		}

@@ -198,7 +198,7 @@ func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
 	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
 		return text.Invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
 	}
-	if err := CheckBackup(s.GetBackup()); err != nil {
+	if err := cmp.Or(CheckBackup(s.GetBackup()), checkBackupExclude(s)); err != nil {
 		return err
 	}
 	return CheckPrebuild(s.GetPrebuild())

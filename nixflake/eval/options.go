@@ -20,7 +20,7 @@ import (
 var (
 	// specOptions are fields of VMSpec, and vmOptions fields of FlakeVM.
 	specOptions = []string{
-		"backup", "backupSystem", "copies", "cpuModel", "domains", "health", "interfaces", "onHostLoss", "onLeaseEnd",
+		"backup", "backupExclude", "backupSystem", "copies", "cpuModel", "domains", "health", "interfaces", "onHostLoss", "onLeaseEnd",
 		"prebuild", "priority", "require", "restartPolicy", "secrets",
 	}
 	vmOptions = []string{dependsOn, "failureAction", "replicas"}

@@ -87,6 +87,7 @@ var Types = map[string]Type{
 
 	"BackupFailed":       {0, "A backup has failed, or old backups could not be pruned."},
 	"BackupOverdue":      {0, "A backup is late by 6 hours, or by a whole period of its schedule."},
+	"BackupIncomplete":   {0, "The newest backup of a VM lacks a share or a disk at a path of its host, which has not opted out."},
 	"BackupMissedChange": {0, "A complete read of a volume has found a change that may be missing from earlier backups."},
 	"BackupMissing":      {0, "Backups have vanished from the repository. Nothing is pruned until they return, or you give them up."},
 	"BackupOtherWriter":  {0, "Another cluster has written to the repository. Nothing is pruned until you run `blixard backup resume-pruning`."},

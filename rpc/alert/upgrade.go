@@ -19,6 +19,7 @@ var waitingRepairs = []struct {
 	{record.TrashClusterVersion, "a full host purges the copies in its trash without an event, and doesn't spare the last one"},
 	{vmspec.OneOffClusterVersion, "a command of 'run' or 'compose run' is still repeated after a reboot or a failover"},
 	{network.PublicSourcesClusterVersion, "a client from the internet still gets a private address when one host passes it on to another"},
+	{vmspec.ShareBackupClusterVersion, "backups still turn the hard links in a VM's own directory into separate files"},
 }
 
 // ofUpgrade returns an alert if all members support a higher cluster version, for which repairs wait.

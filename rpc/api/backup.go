@@ -18,19 +18,23 @@ import (
 	"github.com/blixard/blixard/rpc/backup"
 	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
 type backupService struct {
 	editor
 	repositories backup.Repositories
+	hosts        *hostapi.Client
 	// semaphore admits one call at a time to restic, because any viewer can list the backups, and each process needs much memory.
 	semaphore chan struct{}
 }
 
 // NewBackupService returns BackupService of the public API.
-func NewBackupService(store backend.Store, changes *gate.Submitter, repositories backup.Repositories) blixardv1connect.BackupServiceHandler {
-	return backupService{editor{store, changes}, repositories, make(chan struct{}, 1)}
+func NewBackupService(
+	store backend.Store, changes *gate.Submitter, repositories backup.Repositories, hosts *hostapi.Client,
+) blixardv1connect.BackupServiceHandler {
+	return backupService{editor{store, changes}, repositories, hosts, make(chan struct{}, 1)}
 }
 
 // acquire waits until no other call uses restic. The caller must call release.

@@ -61,6 +61,8 @@ type draft struct {
 	systemBytes uint64
 
 	warnings []string
+	// lacking has the paths that the VM writes and the backup lacks.
+	lacking []lackingPath
 	// gap is why the backup lacks an image, a system, a secret or a host key, or nil.
 	gap error
 	// vmUID and specGeneration are those of the saved VM, or zero.
@@ -69,6 +71,7 @@ type draft struct {
 }
 
 // Save makes one backup, with the records of a state. The result has the id, the sizes, read_all, missed_change and the warning.
+// Its advice is set if the backup lacks a path that the VM writes.
 //
 // If the cluster can't provide an image, a system, a secret or a host key, Save returns an error, but the rest is still saved.
 func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task) (*logv1.BackupResult, error) {
@@ -106,7 +109,7 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task)
 		return nil, err
 	}
 
-	summary.Incomplete = d.gap != nil
+	summary.Incomplete = d.gap != nil || len(d.lacking) > 0
 	summary.Duration = durationpb.New(time.Since(start))
 	if err := d.commit(ctx); err != nil {
 		return nil, err
@@ -162,12 +165,14 @@ func (d *draft) result() *logv1.BackupResult {
 	if why := d.summary.WhyLongPause; why != "" {
 		d.warnf("the VM was paused for %v: %s", time.Duration(d.summary.PausedMs)*time.Millisecond, why)
 	}
+	lacks, advice := d.describeLacking()
 	return &logv1.BackupResult{
 		BackupId:     d.summary.Id,
 		ReadBytes:    d.summary.ReadBytes,
 		StoredBytes:  d.summary.AddedBytes,
 		ReadAll:      d.summary.ReadAll,
 		MissedChange: d.summary.MissedChange,
-		Warning:      strings.Join(d.warnings, "; "),
+		Warning:      strings.Join(append(lacks, d.warnings...), "; "),
+		Advice:       advice,
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
 
-// addVolumes stores the content that volumes have now.
+// addVolumes stores the content that volumes, and the shares of the saved VM, have now.
 func (d *draft) addVolumes(ctx context.Context, volumes []*logv1.ClusterVolume, readAll bool) error {
 	err := d.captureAll(ctx, volumes, readAll)
 
@@ -32,18 +32,20 @@ func (d *draft) captureAll(ctx context.Context, volumes []*logv1.ClusterVolume, 
 	d.summary.Volumes = nil
 	d.summary.ReadAll = true
 
-	byHost := map[uint64][]*logv1.ClusterVolume{}
+	byHost := map[uint64][]*hostv1.CaptureVolume{}
 	for _, volume := range volumes {
-		byHost[volume.NodeId] = append(byHost[volume.NodeId], volume)
-	}
-	for id, volumes := range byHost {
-		host := d.view.Node(id)
-		if host == nil {
-			return fmt.Errorf("the volume %s has no host", volumes[0].Name)
+		if d.view.Node(volume.NodeId) == nil {
+			return fmt.Errorf("the volume %s has no host", volume.Name)
 		}
+		byHost[volume.NodeId] = append(byHost[volume.NodeId], &hostv1.CaptureVolume{Uid: volume.Uid})
+	}
+	if host, shares := d.sharesToCapture(); len(shares) > 0 {
+		byHost[host.Id] = append(byHost[host.Id], shares...)
+	}
 
-		c := &capture{draft: d, readAll: readAll, parents: map[string]*repository.Index{}}
-		if err := c.run(ctx, host, volumes); err != nil {
+	for id, volumes := range byHost {
+		c := &capture{draft: d, readAll: readAll, parents: map[string]*repository.Index{}, records: map[string]*logv1.ClusterVolume{}}
+		if err := c.run(ctx, d.view.Node(id), volumes); err != nil {
 			return err
 		}
 	}
@@ -56,20 +58,34 @@ type capture struct {
 	readAll bool
 	// parents has the content of the previous backups, by the uid of the volume.
 	parents map[string]*repository.Index
+	// records has the volumes by their uids. A share counts as a directory volume whose name is its path.
+	records map[string]*logv1.ClusterVolume
 
 	// volume is the one whose pieces are arriving, and writer stores them. writer is nil between two volumes.
 	volume *hostv1.CapturedVolume
 	writer *repository.VolumeWriter
 }
 
-func (c *capture) run(ctx context.Context, host *logv1.Node, volumes []*logv1.ClusterVolume) error {
-	req := &hostv1.CaptureDisksRequest{ReadAll: c.readAll, VmUid: c.vmUID, SpecGeneration: c.specGeneration}
+func (c *capture) run(ctx context.Context, host *logv1.Node, volumes []*hostv1.CaptureVolume) error {
+	req := &hostv1.CaptureDisksRequest{
+		Volumes:        volumes,
+		ReadAll:        c.readAll,
+		VmUid:          c.vmUID,
+		SpecGeneration: c.specGeneration,
+		HardLinks:      c.view.Settings().GetClusterVersion() >= vmspec.ShareBackupClusterVersion,
+	}
 	for _, volume := range volumes {
 		token, err := c.loadParent(ctx, volume.Uid)
 		if err != nil {
 			return err
 		}
-		req.Volumes = append(req.Volumes, &hostv1.CaptureVolume{Uid: volume.Uid, ParentToken: token})
+		volume.ParentToken = token
+
+		c.records[volume.Uid] = c.view.VolumeByUID(volume.Uid)
+		if share := volume.Share; share != nil {
+			directory := &logv1.VolumeSpec{Format: logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY}
+			c.records[volume.Uid] = &logv1.ClusterVolume{Uid: volume.Uid, Name: share.Path, Spec: directory}
+		}
 	}
 
 	defer c.closeWriter()
@@ -125,8 +141,16 @@ func (c *capture) receive(ctx context.Context, message *hostv1.CaptureDisksRespo
 }
 
 func (c *capture) beginVolume(volume *hostv1.CapturedVolume) (err error) {
+	record := c.records[volume.Uid]
+	if volume.WhySkipped != "" {
+		c.lacking = append(c.lacking, lackingPath{path: record.Name, why: volume.WhySkipped})
+		return nil
+	}
+	if volume.IsTorn {
+		c.warnf("another VM or program has written to %s during its copy, so its files are not from one moment", record.Name)
+	}
+
 	// A host must not be able to fill the repository. The state rounds the size of a file down.
-	record := c.view.VolumeByUID(volume.Uid)
 	sizeMiB := max(record.Spec.GetSizeMib(), record.Status.GetSizeMib())
 	hasSize := record.Spec.GetFormat() != logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
 	if hasSize && volume.Bytes>>20 > sizeMiB {
@@ -161,7 +185,7 @@ func (c *capture) finishVolume(ctx context.Context) error {
 		c.summary.MissedChange = true
 	}
 
-	record := c.view.VolumeByUID(c.volume.Uid)
+	record := c.records[c.volume.Uid]
 	saved := &logv1.SavedVolume{
 		Uid:      record.Uid,
 		Name:     record.Name,

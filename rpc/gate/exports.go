@@ -24,6 +24,7 @@ var notExports = []string{
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.
 	"PlanVMs", "PlanRecovery", "EvaluateFlake", "FindMissingPaths", "InspectImport", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",
+	"MeasureShares",
 }
 
 // ExportOf returns the audit event for the answer to a request, or nil if that answer is not an export.
@@ -44,6 +45,8 @@ func ExportOf(path string, request any) *logv1.RecordAuditEventOp {
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_SHEET}
 	case *blixardv1.GetProjectFilesRequest:
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_FILES, Name: Truncate(req.Project)}
+	case *blixardv1.ReadShareRequest:
+		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_DISK, Name: Truncate(req.Name + req.Path)}
 	case *blixardv1.DownloadImageRequest:
 		return &logv1.RecordAuditEventOp{Kind: logv1.AuditKind_AUDIT_KIND_EXPORT_IMAGE, Name: Truncate(req.Name)}
 	case *blixardv1.ReadDiskRequest:

@@ -63,7 +63,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "UpdateAddress", "DeleteAddress",
 		"EnableBackups", "DisableBackups", "AcceptBackupLoss", "GetRecoverySheet", "RestoreBackup", "RestoreDisk", "SetWebhook", "AcceptNodeAddresses",
-		"GetProjectFiles", "ResumePruning", "DeleteBackups",
+		"GetProjectFiles", "ResumePruning", "DeleteBackups", "MeasureShares", "ReadShare",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority", "VerifyRevocations",
 	},
 })

@@ -162,6 +162,8 @@ func (c *captureChecker) acceptVolume(volume *hostv1.CapturedVolume) error {
 		return fmt.Errorf("the volume %.80q is not the next one", volume.Uid)
 	case volume.Bytes > maxCapturedBytes || len(volume.Token) > maxTokenBytes:
 		return fmt.Errorf("the volume %s or its token is too large", volume.Uid)
+	case len(volume.WhySkipped) > maxReasonBytes || (volume.WhySkipped != "" && (c.remaining[0].Share == nil || volume.Bytes > 0)):
+		return fmt.Errorf("the volume %s can't be skipped in this way", volume.Uid)
 	case volume.Tracked && c.remaining[0].ParentToken == "":
 		return fmt.Errorf("the volume %s has changes, but no parent", volume.Uid)
 	}

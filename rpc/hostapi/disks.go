@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net/url"
 	"sync"
 	"time"
 
@@ -94,7 +95,7 @@ func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hos
 	if err != nil {
 		return nil, refusal(err)
 	}
-	if err := gate.RequireObject(ctx, first.GetVolumeUid()); err != nil {
+	if err := gate.RequireObject(ctx, objectOfWrite(first)); err != nil {
 		return nil, refusal(err)
 	}
 
@@ -110,8 +111,24 @@ func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hos
 		}
 		return part.GetData(), err
 	}
-	leftOut, err := s.host.Disks.WriteVolume(ctx, first.GetVolumeUid(), next)
+	leftOut, err := s.host.write(ctx, first, next)
 	return &hostv1.WriteDiskResponse{LeftOut: leftOut}, refusal(err)
+}
+
+// objectOfWrite returns the object of a ticket for the first message of WriteDisk.
+func objectOfWrite(first *hostv1.WriteDiskRequest) string {
+	if staged := first.GetShare(); staged != nil {
+		return "share" + url.PathEscape(staged.GetShare().GetPath()) // it is sent in a header
+	}
+	return first.GetVolumeUid()
+}
+
+// write passes the data of WriteDisk to the target that its first message names.
+func (h Host) write(ctx context.Context, first *hostv1.WriteDiskRequest, next func() (*logv1.VolumeData, error)) (leftOut []string, _ error) {
+	if staged := first.GetShare(); staged != nil {
+		return h.Shares.StageShare(ctx, staged, next)
+	}
+	return h.Disks.WriteVolume(ctx, first.GetVolumeUid(), next)
 }
 
 // receiveDiskPart returns the next message of WriteDisk. Only a commit ends the data, so the end of the stream is an
@@ -134,16 +151,22 @@ func receiveDiskPart(ctx context.Context, stream *connect.ClientStream[hostv1.Wr
 func (c *Client) WriteDisk(
 	ctx context.Context, host *logv1.Node, volumeUID string, next func() (*logv1.VolumeData, error),
 ) (leftOut []string, _ error) {
+	return c.write(ctx, host, &hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_VolumeUid{VolumeUid: volumeUID}}, next)
+}
+
+func (c *Client) write(
+	ctx context.Context, host *logv1.Node, first *hostv1.WriteDiskRequest, next func() (*logv1.VolumeData, error),
+) (leftOut []string, _ error) {
 	if c.isSelf(host) {
-		return c.local.Disks.WriteVolume(ctx, volumeUID, next)
+		return c.local.write(ctx, first, next)
 	}
 
-	stream, err := c.service(host.Address, volumeUID).WriteDisk(ctx)
+	stream, err := c.service(host.Address, objectOfWrite(first)).WriteDisk(ctx)
 	if err != nil {
 		return nil, callError(host, err)
 	}
 
-	readErr := sendDisk(stream.Send, volumeUID, next)
+	readErr := sendDisk(stream.Send, first, next)
 	resp, err := stream.CloseAndReceive()
 	switch {
 	case err == nil:
@@ -176,10 +199,10 @@ func awaitPart(next func() (*logv1.VolumeData, error), send func(*hostv1.WriteDi
 	return next()
 }
 
-// sendDisk sends the uid of a volume, its data, and a commit. The result is the error of next, after which no commit is
+// sendDisk sends the first message, the data, and a commit. The result is the error of next, after which no commit is
 // sent. An error of send only stops the sending, because the response has its cause.
-func sendDisk(send func(*hostv1.WriteDiskRequest) error, volumeUID string, next func() (*logv1.VolumeData, error)) error {
-	part := &hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_VolumeUid{VolumeUid: volumeUID}}
+func sendDisk(send func(*hostv1.WriteDiskRequest) error, first *hostv1.WriteDiskRequest, next func() (*logv1.VolumeData, error)) error {
+	part := &hostv1.WriteDiskRequest{Part: first.Part}
 	for {
 		if err := send(part); err != nil || part.GetCommit() {
 			return nil

@@ -32,6 +32,7 @@ type Host struct {
 	Artifacts  Artifacts
 	Logs       Logs
 	Disks      Disks
+	Shares     Shares
 	Imports    Imports
 	Nix        Nix
 	Migrations Migrations

@@ -2,10 +2,10 @@ package resource
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -53,8 +53,15 @@ func BackupSubject(view *cluster.State, subject backup.Subject) *blixardv1.Backu
 	for _, volume := range subject.Volumes {
 		out.Volumes = append(out.Volumes, view.ShownVolumeName(volume))
 	}
-	for _, use := range vmspec.WrittenPaths(view.VMByUID(subject.UID).GetSpec()) {
-		out.UncoveredPaths = append(out.UncoveredPaths, use.Path)
+	if subject.Kind == backup.KindVM {
+		paths := backup.PathsOf(view, subject.VM)
+		out.UncoveredPaths = slices.Concat(paths.Images, paths.LeftOut)
+		for _, share := range paths.Shares {
+			out.Shares = append(out.Shares, share.Path)
+		}
+		if out.Saved != nil {
+			out.Saved.Incomplete = backup.IsIncomplete(status.Saved)
+		}
 	}
 	if activity := backup.Activity(view, subject.UID); activity != nil {
 		out.Running = &blixardv1.BackupAttempt{StartTime: activity.StartTime, Server: activity.Server, ReadBytes: activity.ReadBytes}
@@ -108,7 +115,7 @@ func Backup(summary *logv1.BackupSummary) *blixardv1.Backup {
 	}
 
 	if summary.Incomplete {
-		out.Notes = append(out.Notes, "the backup lacks an image, a Nix system, a secret or a host key")
+		out.Notes = append(out.Notes, "the backup lacks a path of the host, an image, a Nix system, a secret or a host key")
 	}
 	if summary.WhyNotFrozen != "" {
 		out.Notes = append(out.Notes, "the disks are as after a power failure: "+summary.WhyNotFrozen)

@@ -22,7 +22,7 @@ type rule func(holder proto.Message, key, value string) string
 // user passes to a program or to Nix, nor what quotes their output, nor a hash of it.
 var listedFields = listFields(map[string]string{
 	// Specs.
-	"VMSpec":         "cpu_model kernel_version require service domains backup",
+	"VMSpec":         "cpu_model kernel_version require service domains backup backup_exclude",
 	"Container":      "name service domains network_of pid_of ipc_of volumes_from",
 	"Dependency":     "name",
 	"SecretMount":    "secret path variable mode",
@@ -110,7 +110,7 @@ var listedFields = listFields(map[string]string{
 	// Backups. A target can't contain a password.
 	"BackupStatus":        "uncovered pruning_warning",
 	"BackupSettings":      "target server schedule time_zone",
-	"BackupSubject":       "name volumes schedule uncovered_paths",
+	"BackupSubject":       "name volumes schedule shares uncovered_paths",
 	"BackupAttempt":       "server backup_id message advice",
 	"BackupWriter":        "cluster_id",
 	"Backup":              "id name project cluster_id volumes notes",

@@ -31,7 +31,7 @@ var methodRoles = func() map[protoreflect.Name]logv1.Role {
 			CreateVolume UpdateVolume RecoverVolume VerifyVolume RepairVolume DeleteVolume
 			ReadDisk WriteVolume AdoptOrphanedDisk DeleteOrphanedDisk
 			ExecVM SignalVM ListVMProcesses CopyToVM CopyFromVM WriteVMConsole`,
-		adminRole: "ListTokens ListUsers BackupCluster GetRestore PlanRecovery VerifyRevocations FindMissingPaths InspectImport",
+		adminRole: "ListTokens ListUsers BackupCluster GetRestore PlanRecovery VerifyRevocations FindMissingPaths InspectImport MeasureShares",
 	}
 
 	roles := map[protoreflect.Name]logv1.Role{}

@@ -188,6 +188,7 @@ func generationPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec = logv1.Shallow(spec)
 	spec.Backup = ""
 	spec.BackupSystem = nil
+	spec.BackupExclude = nil
 	spec.OnHostLoss = 0
 	spec.StartAfter = nil
 	return spec

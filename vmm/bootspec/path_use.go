@@ -24,6 +24,8 @@ type PathUse struct {
 	Path     string
 	Kind     PathKind
 	ReadOnly bool
+	// MountPoint is the path in the guest, if the spec has one. User is that of a LivePath.
+	MountPoint, User string
 	// Importable is set if a disk of the VM should replace the path: see IsImportedByDefault.
 	Importable bool
 }
@@ -41,19 +43,19 @@ func IsRuntimePath(name string) bool { return Within(name, []string{"/run"}) }
 // those that a module adds. It does not show whether they are read-only, so they count as writable.
 func PathUses(spec *blixardv1.VMSpec, built []string) (uses []PathUse) {
 	for _, share := range allShares(spec) {
-		use := PathUse{Path: share.GetSource(), ReadOnly: share.GetReadOnly()}
+		use := PathUse{Path: share.GetSource(), ReadOnly: share.GetReadOnly(), MountPoint: share.GetMountPoint(), User: share.GetUser()}
 		if share.GetUser() != "" {
 			use.Kind = LivePath
 		}
 		uses = append(uses, use)
 	}
 	for _, disk := range spec.GetNixos().GetDisks() {
-		uses = append(uses, PathUse{Path: disk.GetPath(), Kind: ImagePath, ReadOnly: disk.GetReadOnly()})
+		uses = append(uses, PathUse{Path: disk.GetPath(), Kind: ImagePath, ReadOnly: disk.GetReadOnly(), MountPoint: disk.GetMountPoint()})
 	}
 
 	config := spec.GetFlake().GetConfig()
 	for _, mount := range config.GetMounts() {
-		use := PathUse{Path: mount.GetSource(), ReadOnly: mount.GetReadOnly(), Importable: IsImportedByDefault(mount)}
+		use := PathUse{Path: mount.GetSource(), ReadOnly: mount.GetReadOnly(), MountPoint: mount.GetMountPoint(), Importable: IsImportedByDefault(mount)}
 		if !mount.IsShare() {
 			use.Kind = ImagePath
 		}

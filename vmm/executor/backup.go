@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage/backup"
+	"github.com/blixard/blixard/vmm/storage/share"
 )
 
 // A backup waits for a VM that is starting, for at most captureStartTimeout.
@@ -56,8 +57,16 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 		CheckSize:  h.volumes.CheckSize,
 	}
 
+	source.Archiver.HardLinks = req.HardLinks
+
 	var writers []string
 	for _, wanted := range req.Volumes {
+		if shared := wanted.GetShare(); shared != nil {
+			find := func() (share.Share, error) { return h.findShare(shared, followLinks) }
+			source.Volumes = append(source.Volumes, backup.Volume{UID: wanted.Uid, Path: shared.Path, FindShare: find})
+			continue
+		}
+
 		format, vms, err := h.volumes.CheckCapturable(wanted.GetUid())
 		if err != nil {
 			return nil, fmt.Errorf("volume %.80s: %w", wanted.GetUid(), err)
@@ -72,7 +81,7 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 		return nil, fmt.Errorf("the volumes have no common moment, because both the VMs %s and %s write to them", writers[0], writers[1])
 	}
 	if len(writers) == 0 {
-		return source, h.checkEndedGeneration(ctx, req)
+		return source, h.addWithoutVolumes(ctx, source, req)
 	}
 
 	v := h.findVM(writers[0])
@@ -85,11 +94,15 @@ func (h *Host) backupSource(ctx context.Context, req *hostv1.CaptureDisksRequest
 	return source, nil
 }
 
-// checkEndedGeneration is checkGeneration for a VM that has no volume open. Its last instance may have written them, and failed.
-func (h *Host) checkEndedGeneration(ctx context.Context, req *hostv1.CaptureDisksRequest) error {
+// addWithoutVolumes is addToBackup for a VM that has no volume open. Its last instance may have written them, and failed.
+// A live instance matters only for its shares.
+func (h *Host) addWithoutVolumes(ctx context.Context, source *backup.Source, req *hostv1.CaptureDisksRequest) error {
 	v := h.findVM(req.VmUid)
 	if v == nil {
 		return nil
+	}
+	if slices.ContainsFunc(source.Volumes, func(volume backup.Volume) bool { return volume.FindShare != nil }) {
+		return v.q.call(ctx, nil, func() error { return v.addToBackup(source, req) })
 	}
 	return v.q.call(ctx, nil, func() error { return v.checkGeneration(req) })
 }

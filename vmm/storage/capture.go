@@ -97,12 +97,14 @@ func withDescriptor(file *os.File, use func(fd int)) {
 	}
 }
 
+// statBlockBytes is the unit of st_blocks.
+const statBlockBytes = 512
+
 // AllocatedBytes returns the space that an open file uses, or 0 if it is closed.
 func AllocatedBytes(file *os.File) int64 {
-	const blockBytes = 512 // the unit of st_blocks
 	var stat unix.Stat_t
 	withDescriptor(file, func(fd int) { _ = unix.Fstat(fd, &stat) })
-	return stat.Blocks * blockBytes
+	return stat.Blocks * statBlockBytes
 }
 
 // copyContent writes the first size bytes of from at an offset of to, which then ends there. Zeros become holes.

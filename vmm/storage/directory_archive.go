@@ -58,6 +58,10 @@ func (a Archiver) newHeader(entry *copiedEntry) *tar.Header {
 		}
 	}
 
+	if entry.linkTo != "" {
+		header.Typeflag = tar.TypeLink
+		header.Linkname = entry.linkTo
+	}
 	if header.Typeflag == tar.TypeReg {
 		header.Size = stat.Size
 		isAtTop := filepath.Dir(entry.name) == "."
@@ -212,6 +216,9 @@ func entryOfArchive(header *tar.Header, hypervisor *shim.User) *logv1.VolumeHead
 		Gid:        uint32(header.Gid),
 		ModifiedNs: header.ModTime.UnixNano(),
 		LinkTarget: header.Linkname,
+	}
+	if header.Typeflag == tar.TypeLink {
+		attributes.Mode |= unix.S_IFREG
 	}
 	if header.Uname == hypervisorName && hypervisor != nil {
 		attributes.Uid = hypervisor.UID

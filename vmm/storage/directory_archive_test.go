@@ -96,6 +96,18 @@ func TestArchiveIsReadByTarAndByTheHost(t *testing.T) {
 	}
 }
 
+func TestArchiveKeepsHardLinksOnRequest(t *testing.T) {
+	source := t.TempDir()
+	shellIn(t, source, "mkdir share; echo mail >share/a; ln share/a share/b")
+
+	for hardLinks, want := range map[bool]string{true: "mail\n2\n", false: "mail\n1\n"} {
+		restored, err := unpackDirectory(t, archiveDirectory(t, Archiver{HardLinks: hardLinks}, source), nil)
+		if got := shellIn(t, restored, "cat share/b; stat -c %h share/a"); err != nil || got != want {
+			t.Errorf("with HardLinks %t, the content and the number of links are %q: %v", hardLinks, got, err)
+		}
+	}
+}
+
 func TestArchiveGivesImagesToTheHypervisorOfTheNewHost(t *testing.T) {
 	if !maySetOwners() {
 		t.Skip("only root can change owners")

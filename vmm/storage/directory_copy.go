@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -23,7 +22,15 @@ type Archiver struct {
 	Omit []string
 	// Hypervisor is the user of Nix runners, or nil.
 	Hypervisor *shim.User
+	// HardLinks keeps the names of one file as links. Release 0.1.0 can't unpack those.
+	HardLinks bool
 }
+
+// ErrTorn is an ErrWritten after which the copy has each file, but not that of one moment.
+var ErrTorn = fmt.Errorf("%w", ErrWritten)
+
+// ErrTooLarge means that a directory exceeds the limits of its DirectoryCopy.
+var ErrTooLarge = errors.New("the directory is too large")
 
 // DirectoryCopy is a temporary copy of a directory. Most of it is made while the directory is in use, so that its writer
 // must be paused only for the files that have changed: call Prepare, Finish, and then Archive.
@@ -32,6 +39,11 @@ type DirectoryCopy struct {
 	Dir string
 	// Scratch is an empty file. It gets the data of all regular files.
 	Scratch *os.File
+	// Top is the first entry of the archive, which has all others below it: "." or a file in Dir. Empty: no such entry.
+	Top string
+	// MaxBytes and MaxEntries limit the used space and the number of the files, unless they are 0.
+	MaxBytes   int64
+	MaxEntries int
 
 	scratchEnd int64
 	copied     map[string]*copiedEntry // by name
@@ -42,6 +54,8 @@ type DirectoryCopy struct {
 type copiedEntry struct {
 	name string
 	info fs.FileInfo // from before the copy
+	// linkTo is the first name of the same file, or "".
+	linkTo string
 
 	header    *tar.Header
 	scratchAt int64
@@ -53,7 +67,8 @@ func ChangeTime(info fs.FileInfo) time.Time {
 }
 
 func (e *copiedEntry) isSameAs(other *copiedEntry) bool {
-	return e.name == other.name && IsUntouched(e.info, other.info) && ChangeTime(e.info).Equal(ChangeTime(other.info))
+	hasSameNames := e.name == other.name && e.linkTo == other.linkTo
+	return hasSameNames && IsUntouched(e.info, other.info) && ChangeTime(e.info).Equal(ChangeTime(other.info))
 }
 
 // settleTime is the age from which the times of a file show each further change. They have a limited resolution, and
@@ -73,7 +88,7 @@ func (c *DirectoryCopy) Prepare(ctx context.Context) {
 	defer root.Close()
 
 	settled := time.Now().Add(-settleTime)
-	entries, _ := c.list(ctx, root, ".")
+	entries, _ := c.list(ctx, root)
 	for _, entry := range entries {
 		if ctx.Err() == nil && ChangeTime(entry.info).Before(settled) && writeBack(root, entry) == nil {
 			_, _ = c.copyEntry(ctx, root, entry)
@@ -109,21 +124,37 @@ func (c *DirectoryCopy) Finish(ctx context.Context) (copied int64, _ error) {
 	}
 	defer root.Close()
 
-	c.entries, err = c.list(ctx, root, ".")
+	c.entries, err = c.list(ctx, root)
 	if err != nil {
 		return 0, err
 	}
 	copied, copyErr := c.copyChanged(ctx, root)
 
 	// A change may also be the cause of copyErr.
-	after, err := c.list(ctx, root, ".")
+	after, err := c.list(ctx, root)
 	if err != nil {
 		return copied, err
 	}
-	if !slices.EqualFunc(c.entries, after, (*copiedEntry).isSameAs) {
-		return copied, ErrWritten
+	if slices.EqualFunc(c.entries, after, (*copiedEntry).isSameAs) {
+		return copied, copyErr
 	}
-	return copied, copyErr
+	if copyErr == nil {
+		return copied, ErrTorn
+	}
+	return copied, ErrWritten
+}
+
+// Measure returns the space that the files use. With an error, that is the part up to then.
+func (c *DirectoryCopy) Measure(ctx context.Context) (bytes int64, _ error) {
+	root, err := os.OpenRoot(c.Dir)
+	if err != nil {
+		return 0, err
+	}
+	defer root.Close()
+
+	l := c.newListing(root)
+	err = l.addAll(ctx)
+	return l.bytes, err
 }
 
 func (c *DirectoryCopy) copyChanged(ctx context.Context, root *os.Root) (total int64, _ error) {
@@ -151,45 +182,6 @@ func (c *DirectoryCopy) discard(entry *copiedEntry) {
 	withDescriptor(c.Scratch, func(fd int) {
 		_ = unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, entry.scratchAt, entry.header.Size)
 	})
-}
-
-// list returns all that is below a directory, sorted and with parents first. Unlike fs.WalkDir, it accepts names that
-// are not UTF-8.
-func (c *DirectoryCopy) list(ctx context.Context, root *os.Root, dir string) (entries []*copiedEntry, _ error) {
-	opened, err := root.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
-	if err != nil {
-		return nil, err
-	}
-	names, err := opened.Readdirnames(0)
-	if err := errors.Join(err, opened.Close(), ctx.Err()); err != nil {
-		return nil, err
-	}
-	slices.Sort(names)
-
-	for _, base := range names {
-		name := filepath.Join(dir, base)
-		info, err := root.Lstat(name)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		hasNoData := info.Mode()&(fs.ModeSocket|fs.ModeNamedPipe) != 0
-		if hasNoData || slices.Contains(c.Omit, name) {
-			continue
-		}
-
-		entries = append(entries, &copiedEntry{name: name, info: info})
-		if info.IsDir() {
-			children, err := c.list(ctx, root, name)
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return nil, err
-			}
-			entries = append(entries, children...)
-		}
-	}
-	return entries, nil
 }
 
 func (c *DirectoryCopy) copyEntry(ctx context.Context, root *os.Root, entry *copiedEntry) (copied int64, err error) {
@@ -238,5 +230,9 @@ func (c *DirectoryCopy) copyOpened(ctx context.Context, root *os.Root, entry *co
 	const reflinkAlignment = 128 << 10 // the largest usual block of a file system
 	entry.scratchAt = c.scratchEnd
 	c.scratchEnd += entry.header.Size + gapTo(reflinkAlignment, entry.header.Size)
-	return AppendFile(ctx, c.Scratch, entry.scratchAt, file)
+	copied, err := AppendFile(ctx, c.Scratch, entry.scratchAt, file)
+	if err != nil {
+		return copied, err
+	}
+	return copied, c.Scratch.Truncate(entry.scratchAt + entry.header.Size) // the file may have shrunk
 }

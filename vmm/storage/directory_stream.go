@@ -274,6 +274,9 @@ func createEntry(root *os.Root, header *logv1.VolumeHeader, fill func(*os.File) 
 		return root.Lchown(header.Name, int(attributes.Uid), int(attributes.Gid))
 
 	case unix.S_IFREG:
+		if isHardLink := attributes.LinkTarget != ""; isHardLink {
+			return root.Link(attributes.LinkTarget, header.Name)
+		}
 		file, err := root.OpenFile(header.Name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return err

@@ -38,6 +38,12 @@ func (s diskSpace) threshold() int64 { return min(s.size/20, 4<<30) }
 // enough is the free space at which a shortage ends.
 func (s diskSpace) enough() int64 { return s.threshold() * 3 / 2 }
 
+// SpareBytes returns how much of the free space at dir one temporary copy may take: a quarter, and nothing that guests may need.
+func SpareBytes(dir string) (int64, error) {
+	space, err := measureSpace(dir)
+	return max(min(space.free/4, space.free-space.enough()), 0), err
+}
+
 // margin is the space that a snapshot or a revert must leave free.
 const margin = 16 << 20
 

@@ -169,7 +169,46 @@ func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
 	if err := file.Truncate(int64(size)); err != nil {
 		return err
 	}
+	return eachReceivedChunk(limit, next, func(chunk *logv1.VolumeChunk) error {
+		_, err := file.WriteAt(chunk.Data, int64(chunk.Offset))
+		return err
+	})
+}
 
+// CopyRaw writes the content of an untrusted stream of SendRaw, with zeros for its holes. The content is valid only
+// if CopyRaw returns nil.
+func CopyRaw(w io.Writer, next func() (*logv1.VolumeData, error)) error {
+	first, err := next()
+	if err != nil {
+		return err
+	}
+	size := first.GetHeader().GetBytes()
+	if size == 0 || size > maxFileBytes {
+		return fmt.Errorf("%w: the data have no valid header", ErrTransfer)
+	}
+
+	zeros := make([]byte, maxChunkBytes)
+	position := uint64(0)
+	write := func(chunk *logv1.VolumeChunk) error {
+		for position < chunk.Offset {
+			written, err := w.Write(zeros[:min(chunk.Offset-position, maxChunkBytes)])
+			if err != nil {
+				return err
+			}
+			position += uint64(written)
+		}
+		position += uint64(len(chunk.Data))
+		_, err := w.Write(chunk.Data)
+		return err
+	}
+	if err := eachReceivedChunk(size, next, write); err != nil {
+		return err
+	}
+	return write(&logv1.VolumeChunk{Offset: size})
+}
+
+// eachReceivedChunk calls write with each chunk up to the end message, and checks that they ascend and end before limit.
+func eachReceivedChunk(limit uint64, next nextFunc, write func(*logv1.VolumeChunk) error) error {
 	sum := newChunkSum()
 	previousEnd := uint64(0)
 	for {
@@ -189,7 +228,7 @@ func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
 			}
 			sum.addChunk(chunk)
 			previousEnd = chunk.Offset + uint64(len(chunk.Data))
-			if _, err := file.WriteAt(chunk.Data, int64(chunk.Offset)); err != nil {
+			if err := write(chunk); err != nil {
 				return err
 			}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
@@ -72,4 +73,28 @@ func (d *daemon) sharesInUse(ctx context.Context) ([]*blixardv1.Share, error) {
 		return true
 	})
 	return shares, nil
+}
+
+func (l localHost) InspectShare(ctx context.Context, req *hostv1.InspectShareRequest) (*hostv1.InspectShareResponse, error) {
+	host, err := l.executor()
+	if err != nil {
+		return nil, err
+	}
+	return host.InspectShare(ctx, req), nil
+}
+
+func (l localHost) StageShare(ctx context.Context, staged *hostv1.StagedShare, next func() (*logv1.VolumeData, error)) ([]string, error) {
+	host, err := l.executor()
+	if err != nil {
+		return nil, err
+	}
+	return host.StageShare(ctx, staged, next)
+}
+
+func (l localHost) FinishShare(req *hostv1.FinishShareRequest) error {
+	host, err := l.executor()
+	if err != nil {
+		return err
+	}
+	return host.FinishShare(req)
 }

@@ -190,7 +190,7 @@ var specFields = map[string][]string{
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_bytes", "restart_policy", "on_host_loss", "on_lease_end", "require", "lease", "stop_grace", "priority",
 	"on_update", "prebuild", "health", "interfaces", "devices", "machine", "template", "delete_after_end", "one_off", "max_restarts", "cpu_shares", "secrets", "service", "domains", "backup", "start_after",
-	"memory_reservation_bytes", "vcpu_reservation", "backup_system", "cpu_model", "kernel_version",
+	"memory_reservation_bytes", "vcpu_reservation", "backup_system", "backup_exclude", "cpu_model", "kernel_version",
 }
 
 func TestDiskMatrix(t *testing.T) {

@@ -126,7 +126,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	}
 	c.Must("user", "update", fmt.Sprint("local/n1/", nobody), "--role", "admin")
 
-	// Other admins can start the VM, but can't enter or change it. A backup does not carry the share.
+	// Other admins can start the VM, but can't enter or change it. A duplicate does not get the share.
 	must(as(nobody, "run", "-d", "--name", "live", "-v", "./kept:/kept", image, "sleep", "1000"))
 	for _, args := range [][]string{{"exec", "live", "true"}, {"cp", "live:/kept", dir + "/stolen"}, {"vm", "update", "live", "--set", "shares=[]"},
 		{"run", "--volumes-from", "live", image}} {
@@ -139,7 +139,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	c.Must("restart", "-t", "0", "live")
 	must(as(nobody, "exec", "live", "touch", "/kept/file"))
 	c.enableBackups()
-	c.Prints([]string{"Not covered", dir + "/kept"}, "backup", "status")
+	c.Prints([]string{dir + "/kept"}, "backup", "status", "-o", "wide")
 	must(as(0, "backup", "restore", "-y", "live", "--name", "restored"))
 	must(as(0, "start", "restored"))
 	must(as(0, "exec", "restored", "test", "!", "-e", "/kept/file"))

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backup/backuptest"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -70,7 +71,6 @@ func TestPlanNamesWhatTiesEachVMToItsHost(t *testing.T) {
 	c.mustPrint([]string{"the share " + c.state}, "cluster", "rehearse", "--lose", c.HostOf("db").Name)
 
 	c.Fails(failure.ExitUsage, []string{c.state}, "vm", "update", "db", "--copies", "2")
-	c.Fails(failure.ExitUsage, []string{"no backup would contain"}, "vm", "update", "db", "--backup", "hourly")
 	c.Must("deploy", "--dry-run", flake, "--only", "mail", "--copies", "2")
 }
 
@@ -122,23 +122,46 @@ func TestRestoredVMReturnsToItsShare(t *testing.T) {
 	c.Must("node", "uncordon", "n1")
 	c.Must("vm", "stop", "db") // a runner without a guest can't be paused for its backup
 
+	share := c.machine(c.Node(2)).path(c.state)
+	putFile(t, share+"/mail", "monday")
 	c.enableBackups()
-	if r := c.Run("backup", "create", "db"); r.code != failure.ExitPartial || !strings.Contains(r.String(), "lacks its data in "+c.state) {
-		t.Errorf("the backup ends with %s", r)
-	}
 	c.Must("vm", "delete", "-y", "db")
 
-	// The host of the share has lost it meanwhile, and does not create it again.
-	share := c.machine(c.Node(2)).path(c.state)
-	orPanic(0, os.Remove(share))
-	c.Must("backup", "restore", "db")
+	// The host of the share has lost it meanwhile. No present VM shares the path, so nothing creates it again.
+	orPanic(0, os.RemoveAll(share))
+	c.Fails(failure.ExitPartial, []string{"the share " + c.state + " is not restored", "restore again"}, "backup", "restore", "db")
 	c.Fails(failure.ExitError, []string{"has used it before"}, "vm", "start", "db")
 	if host := c.HostOf("db"); host != c.Node(2) || fileExists(share) {
 		t.Fatalf("the VM is on %s, or has an empty share", host.Name)
 	}
 
-	orPanic(0, os.Mkdir(share, 0o755))
+	c.Must("backup", "restore", "db")
+	if mail := string(orPanic(os.ReadFile(share + "/mail"))); mail != "monday" {
+		t.Errorf("the share has %q", mail)
+	}
 	c.Must("vm", "restart", "db")
+}
+
+func TestImageOfTheHostMakesBackupsIncomplete(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startMicrovmHosts(t, 1)
+	c.putState()
+	flake, data := c.flakeWithState("one")
+	c.Must("deploy", "-y", flake)
+	c.Must("vm", "stop", "db")
+
+	target := backuptest.Directory(t).Location
+	c.Fails(failure.ExitPartial, []string{"it lacks " + data + "/raw.img"}, "backup", "enable", target, "--sheet", t.TempDir()+"/sheet")
+	c.Must("vm", "update", "db", "--backup-exclude", data+"/raw.img")
+	c.Must("backup", "create")
+
+	// The hypervisor serves this share, with 9p.
+	c.put("microvms/data/var/mail", "new mail")
+	c.Must("backup", "restore", "db")
+	if mail := string(orPanic(os.ReadFile(data + "/var/mail"))); mail != "old mail" {
+		t.Errorf("the share has %q", mail)
+	}
 }
 
 func TestEachStartChecksTheServiceOfItsConfiguration(t *testing.T) {

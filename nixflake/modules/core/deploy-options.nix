@@ -83,6 +83,7 @@ in
   cpuModel = optional types.str "QEMU's CPU model, such as EPYC-v3,+ibpb, for live moves between different CPUs. It replaces microvm.cpu (default: the host's CPU).";
   copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged; for a new VM on three machines 2, or the cluster's default-copies).";
   backup = optional types.str "When the VM is backed up: off, hourly, daily, weekly, 03:00, sun 03:00 or every 6h (default: the cluster's schedule).";
+  backupExclude = optional (types.listOf types.str) "The shares and the images of the host that backups leave out, each by its mount point or its source.";
   backupSystem = optional types.bool "Whether backups contain the built system (default true). Without it, a restore needs the flake or a binary cache.";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";
   interfaces = optional (types.listOf interface) ''

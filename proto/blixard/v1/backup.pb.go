@@ -633,7 +633,9 @@ type BackupSubject struct {
 	Saved *BackupAttempt `protobuf:"bytes,8,opt,name=saved,proto3" json:"saved,omitempty"`
 	// The newest failure, unless a success has followed.
 	Failed *BackupAttempt `protobuf:"bytes,9,opt,name=failed,proto3" json:"failed,omitempty"`
-	// The shares and images that the VM writes on its host. No backup contains them.
+	// The paths of the shares that its backups contain.
+	Shares []string `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"`
+	// The paths that the VM writes on its host, and that its backups leave out or can't contain.
 	UncoveredPaths []string `protobuf:"bytes,870,rep,name=uncovered_paths,json=uncoveredPaths,proto3" json:"uncovered_paths,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -732,6 +734,13 @@ func (x *BackupSubject) GetFailed() *BackupAttempt {
 	return nil
 }
 
+func (x *BackupSubject) GetShares() []string {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
 func (x *BackupSubject) GetUncoveredPaths() []string {
 	if x != nil {
 		return x.UncoveredPaths
@@ -758,8 +767,10 @@ type BackupAttempt struct {
 	AddedBytes uint64 `protobuf:"varint,7,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`
 	// For people: the cause of a failure, or a warning about a success.
 	Message string `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
-	// The next step after a failure.
-	Advice        string `protobuf:"bytes,9,opt,name=advice,proto3" json:"advice,omitempty"`
+	// The next step after a failure, or after an incomplete backup.
+	Advice string `protobuf:"bytes,9,opt,name=advice,proto3" json:"advice,omitempty"`
+	// The backup lacks data that the VM writes, and that have not opted out. The message names them.
+	Incomplete    bool `protobuf:"varint,10,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -855,6 +866,13 @@ func (x *BackupAttempt) GetAdvice() string {
 		return x.Advice
 	}
 	return ""
+}
+
+func (x *BackupAttempt) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
 }
 
 // Backup is one subject at one time.
@@ -1392,6 +1410,169 @@ func (x *GetBackupStatusRequest) GetStale() bool {
 	return false
 }
 
+type MeasureSharesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The specs of VMs that need not exist yet, by their names (default: all VMs that have backups).
+	Vms           map[string]*VMSpec `protobuf:"bytes,1,rep,name=vms,proto3" json:"vms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasureSharesRequest) Reset() {
+	*x = MeasureSharesRequest{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasureSharesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasureSharesRequest) ProtoMessage() {}
+
+func (x *MeasureSharesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasureSharesRequest.ProtoReflect.Descriptor instead.
+func (*MeasureSharesRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *MeasureSharesRequest) GetVms() map[string]*VMSpec {
+	if x != nil {
+		return x.Vms
+	}
+	return nil
+}
+
+type MeasureSharesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sorted by the name of the VM, and then by path.
+	Shares        []*MeasuredShare `protobuf:"bytes,1,rep,name=shares,proto3" json:"shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasureSharesResponse) Reset() {
+	*x = MeasureSharesResponse{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasureSharesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasureSharesResponse) ProtoMessage() {}
+
+func (x *MeasureSharesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasureSharesResponse.ProtoReflect.Descriptor instead.
+func (*MeasureSharesResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *MeasureSharesResponse) GetShares() []*MeasuredShare {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+// MeasuredShare is a writable share of a VM.
+type MeasuredShare struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The path on the host.
+	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// The space that its files use. Unset: the share has no host yet, or the host can't read it.
+	SizeBytes *uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	// Why a backup would skip the share now, for people; empty: it would not.
+	Problem       string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasuredShare) Reset() {
+	*x = MeasuredShare{}
+	mi := &file_blixard_v1_backup_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasuredShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasuredShare) ProtoMessage() {}
+
+func (x *MeasuredShare) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_backup_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasuredShare.ProtoReflect.Descriptor instead.
+func (*MeasuredShare) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *MeasuredShare) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *MeasuredShare) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *MeasuredShare) GetSizeBytes() uint64 {
+	if x != nil && x.SizeBytes != nil {
+		return *x.SizeBytes
+	}
+	return 0
+}
+
+func (x *MeasuredShare) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 type ListBackupsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only the backups that contain a project, a VM or a volume with this name.
@@ -1402,7 +1583,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1595,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[16]
+	mi := &file_blixard_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1608,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListBackupsRequest) GetName() string {
@@ -1450,7 +1631,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1643,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[17]
+	mi := &file_blixard_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1656,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*Backup {
@@ -1512,7 +1693,7 @@ type DeleteBackupsRequest struct {
 
 func (x *DeleteBackupsRequest) Reset() {
 	*x = DeleteBackupsRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[18]
+	mi := &file_blixard_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1705,7 @@ func (x *DeleteBackupsRequest) String() string {
 func (*DeleteBackupsRequest) ProtoMessage() {}
 
 func (x *DeleteBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[18]
+	mi := &file_blixard_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1718,7 @@ func (x *DeleteBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteBackupsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteBackupsRequest) GetNames() []string {
@@ -1568,7 +1749,7 @@ type DeleteBackupsResponse struct {
 
 func (x *DeleteBackupsResponse) Reset() {
 	*x = DeleteBackupsResponse{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[19]
+	mi := &file_blixard_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1580,7 +1761,7 @@ func (x *DeleteBackupsResponse) String() string {
 func (*DeleteBackupsResponse) ProtoMessage() {}
 
 func (x *DeleteBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[19]
+	mi := &file_blixard_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1593,7 +1774,7 @@ func (x *DeleteBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteBackupsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteBackupsResponse) GetMessage() string {
@@ -1625,7 +1806,7 @@ type GetRecoverySheetRequest struct {
 
 func (x *GetRecoverySheetRequest) Reset() {
 	*x = GetRecoverySheetRequest{}
-	mi := &file_blixard_v1_backup_proto_msgTypes[20]
+	mi := &file_blixard_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1637,7 +1818,7 @@ func (x *GetRecoverySheetRequest) String() string {
 func (*GetRecoverySheetRequest) ProtoMessage() {}
 
 func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_backup_proto_msgTypes[20]
+	mi := &file_blixard_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1650,7 +1831,7 @@ func (x *GetRecoverySheetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecoverySheetRequest.ProtoReflect.Descriptor instead.
 func (*GetRecoverySheetRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 var File_blixard_v1_backup_proto protoreflect.FileDescriptor
@@ -1658,7 +1839,7 @@ var File_blixard_v1_backup_proto protoreflect.FileDescriptor
 const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/backup.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/alert.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb4\x01\n" +
+	"blixard.v1\x1a\x16blixard/v1/alert.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb4\x01\n" +
 	"\x0eBackupSettings\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x1a\n" +
@@ -1707,7 +1888,7 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x0eRepositorySize\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12=\n" +
-	"\fmeasure_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vmeasureTime\"\x9d\x03\n" +
+	"\fmeasure_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vmeasureTime\"\xb5\x03\n" +
 	"\rBackupSubject\x12*\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1717,8 +1898,10 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\trequested\x18\x06 \x01(\bR\trequested\x123\n" +
 	"\arunning\x18\a \x01(\v2\x19.blixard.v1.BackupAttemptR\arunning\x12/\n" +
 	"\x05saved\x18\b \x01(\v2\x19.blixard.v1.BackupAttemptR\x05saved\x121\n" +
-	"\x06failed\x18\t \x01(\v2\x19.blixard.v1.BackupAttemptR\x06failed\x12(\n" +
-	"\x0funcovered_paths\x18\xe6\x06 \x03(\tR\x0euncoveredPaths\"\xc4\x02\n" +
+	"\x06failed\x18\t \x01(\v2\x19.blixard.v1.BackupAttemptR\x06failed\x12\x16\n" +
+	"\x06shares\x18\n" +
+	" \x03(\tR\x06shares\x12(\n" +
+	"\x0funcovered_paths\x18\xe6\x06 \x03(\tR\x0euncoveredPaths\"\xe4\x02\n" +
 	"\rBackupAttempt\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x129\n" +
 	"\n" +
@@ -1731,7 +1914,11 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\vadded_bytes\x18\a \x01(\x04R\n" +
 	"addedBytes\x12\x18\n" +
 	"\amessage\x18\b \x01(\tR\amessage\x12\x16\n" +
-	"\x06advice\x18\t \x01(\tR\x06advice\"\xd0\x02\n" +
+	"\x06advice\x18\t \x01(\tR\x06advice\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\n" +
+	" \x01(\bR\n" +
+	"incomplete\"\xd0\x02\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x16.blixard.v1.BackupKindR\x04kind\x12\x12\n" +
@@ -1783,7 +1970,21 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12#\n" +
 	"\rseen_revision\x18\x02 \x01(\x04R\fseenRevision\".\n" +
 	"\x16GetBackupStatusRequest\x12\x14\n" +
-	"\x05stale\x18\x01 \x01(\bR\x05stale\"(\n" +
+	"\x05stale\x18\x01 \x01(\bR\x05stale\"\x9f\x01\n" +
+	"\x14MeasureSharesRequest\x12;\n" +
+	"\x03vms\x18\x01 \x03(\v2).blixard.v1.MeasureSharesRequest.VmsEntryR\x03vms\x1aJ\n" +
+	"\bVmsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12(\n" +
+	"\x05value\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x05value:\x028\x01\"J\n" +
+	"\x15MeasureSharesResponse\x121\n" +
+	"\x06shares\x18\x01 \x03(\v2\x19.blixard.v1.MeasuredShareR\x06shares\"\x80\x01\n" +
+	"\rMeasuredShare\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\"\n" +
+	"\n" +
+	"size_bytes\x18\x03 \x01(\x04H\x00R\tsizeBytes\x88\x01\x01\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblemB\r\n" +
+	"\v_size_bytes\"(\n" +
 	"\x12ListBackupsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x89\x01\n" +
 	"\x13ListBackupsResponse\x12,\n" +
@@ -1804,14 +2005,15 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x17BACKUP_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13BACKUP_KIND_CLUSTER\x10\x01\x12\x12\n" +
 	"\x0eBACKUP_KIND_VM\x10\x02\x12\x16\n" +
-	"\x12BACKUP_KIND_VOLUME\x10\x032\xed\x05\n" +
+	"\x12BACKUP_KIND_VOLUME\x10\x032\xc8\x06\n" +
 	"\rBackupService\x12K\n" +
 	"\rEnableBackups\x12 .blixard.v1.EnableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12M\n" +
 	"\x0eDisableBackups\x12!.blixard.v1.DisableBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12I\n" +
 	"\fStartBackups\x12\x1f.blixard.v1.StartBackupsRequest\x1a\x18.blixard.v1.BackupStatus\x12Q\n" +
 	"\x10AcceptBackupLoss\x12#.blixard.v1.AcceptBackupLossRequest\x1a\x18.blixard.v1.BackupStatus\x12K\n" +
 	"\rResumePruning\x12 .blixard.v1.ResumePruningRequest\x1a\x18.blixard.v1.BackupStatus\x12T\n" +
-	"\x0fGetBackupStatus\x12\".blixard.v1.GetBackupStatusRequest\x1a\x18.blixard.v1.BackupStatus\"\x03\x90\x02\x01\x12S\n" +
+	"\x0fGetBackupStatus\x12\".blixard.v1.GetBackupStatusRequest\x1a\x18.blixard.v1.BackupStatus\"\x03\x90\x02\x01\x12Y\n" +
+	"\rMeasureShares\x12 .blixard.v1.MeasureSharesRequest\x1a!.blixard.v1.MeasureSharesResponse\"\x03\x90\x02\x01\x12S\n" +
 	"\vListBackups\x12\x1e.blixard.v1.ListBackupsRequest\x1a\x1f.blixard.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12V\n" +
 	"\rDeleteBackups\x12 .blixard.v1.DeleteBackupsRequest\x1a!.blixard.v1.DeleteBackupsResponse0\x01\x12R\n" +
 	"\x10GetRecoverySheet\x12#.blixard.v1.GetRecoverySheetRequest\x1a\x19.blixard.v1.RecoverySheetB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
@@ -1829,7 +2031,7 @@ func file_blixard_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_blixard_v1_backup_proto_goTypes = []any{
 	(BackupKind)(0),                 // 0: blixard.v1.BackupKind
 	(*BackupSettings)(nil),          // 1: blixard.v1.BackupSettings
@@ -1848,60 +2050,70 @@ var file_blixard_v1_backup_proto_goTypes = []any{
 	(*BackupWriter)(nil),            // 14: blixard.v1.BackupWriter
 	(*AcceptBackupLossRequest)(nil), // 15: blixard.v1.AcceptBackupLossRequest
 	(*GetBackupStatusRequest)(nil),  // 16: blixard.v1.GetBackupStatusRequest
-	(*ListBackupsRequest)(nil),      // 17: blixard.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),     // 18: blixard.v1.ListBackupsResponse
-	(*DeleteBackupsRequest)(nil),    // 19: blixard.v1.DeleteBackupsRequest
-	(*DeleteBackupsResponse)(nil),   // 20: blixard.v1.DeleteBackupsResponse
-	(*GetRecoverySheetRequest)(nil), // 21: blixard.v1.GetRecoverySheetRequest
-	(*Alert)(nil),                   // 22: blixard.v1.Alert
-	(*timestamppb.Timestamp)(nil),   // 23: google.protobuf.Timestamp
+	(*MeasureSharesRequest)(nil),    // 17: blixard.v1.MeasureSharesRequest
+	(*MeasureSharesResponse)(nil),   // 18: blixard.v1.MeasureSharesResponse
+	(*MeasuredShare)(nil),           // 19: blixard.v1.MeasuredShare
+	(*ListBackupsRequest)(nil),      // 20: blixard.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),     // 21: blixard.v1.ListBackupsResponse
+	(*DeleteBackupsRequest)(nil),    // 22: blixard.v1.DeleteBackupsRequest
+	(*DeleteBackupsResponse)(nil),   // 23: blixard.v1.DeleteBackupsResponse
+	(*GetRecoverySheetRequest)(nil), // 24: blixard.v1.GetRecoverySheetRequest
+	nil,                             // 25: blixard.v1.MeasureSharesRequest.VmsEntry
+	(*Alert)(nil),                   // 26: blixard.v1.Alert
+	(*timestamppb.Timestamp)(nil),   // 27: google.protobuf.Timestamp
+	(*VMSpec)(nil),                  // 28: blixard.v1.VMSpec
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: blixard.v1.BackupSettings.retention:type_name -> blixard.v1.BackupRetention
 	3,  // 1: blixard.v1.RecoverySheet.credentials:type_name -> blixard.v1.BackupCredentials
 	1,  // 2: blixard.v1.BackupStatus.settings:type_name -> blixard.v1.BackupSettings
 	7,  // 3: blixard.v1.BackupStatus.subjects:type_name -> blixard.v1.BackupSubject
-	22, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
+	26, // 4: blixard.v1.BackupStatus.alerts:type_name -> blixard.v1.Alert
 	14, // 5: blixard.v1.BackupStatus.other_writer:type_name -> blixard.v1.BackupWriter
 	6,  // 6: blixard.v1.BackupStatus.repository_size:type_name -> blixard.v1.RepositorySize
-	23, // 7: blixard.v1.RepositorySize.measure_time:type_name -> google.protobuf.Timestamp
+	27, // 7: blixard.v1.RepositorySize.measure_time:type_name -> google.protobuf.Timestamp
 	0,  // 8: blixard.v1.BackupSubject.kind:type_name -> blixard.v1.BackupKind
-	23, // 9: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
+	27, // 9: blixard.v1.BackupSubject.due_time:type_name -> google.protobuf.Timestamp
 	8,  // 10: blixard.v1.BackupSubject.running:type_name -> blixard.v1.BackupAttempt
 	8,  // 11: blixard.v1.BackupSubject.saved:type_name -> blixard.v1.BackupAttempt
 	8,  // 12: blixard.v1.BackupSubject.failed:type_name -> blixard.v1.BackupAttempt
-	23, // 13: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
-	23, // 14: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
+	27, // 13: blixard.v1.BackupAttempt.start_time:type_name -> google.protobuf.Timestamp
+	27, // 14: blixard.v1.BackupAttempt.end_time:type_name -> google.protobuf.Timestamp
 	0,  // 15: blixard.v1.Backup.kind:type_name -> blixard.v1.BackupKind
-	23, // 16: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	27, // 16: blixard.v1.Backup.time:type_name -> google.protobuf.Timestamp
 	1,  // 17: blixard.v1.EnableBackupsRequest.settings:type_name -> blixard.v1.BackupSettings
 	3,  // 18: blixard.v1.EnableBackupsRequest.credentials:type_name -> blixard.v1.BackupCredentials
-	9,  // 19: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
-	9,  // 20: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
-	9,  // 21: blixard.v1.DeleteBackupsResponse.backups:type_name -> blixard.v1.Backup
-	10, // 22: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
-	11, // 23: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
-	12, // 24: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
-	15, // 25: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
-	13, // 26: blixard.v1.BackupService.ResumePruning:input_type -> blixard.v1.ResumePruningRequest
-	16, // 27: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
-	17, // 28: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
-	19, // 29: blixard.v1.BackupService.DeleteBackups:input_type -> blixard.v1.DeleteBackupsRequest
-	21, // 30: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
-	5,  // 31: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 32: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 33: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
-	5,  // 34: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
-	5,  // 35: blixard.v1.BackupService.ResumePruning:output_type -> blixard.v1.BackupStatus
-	5,  // 36: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
-	18, // 37: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
-	20, // 38: blixard.v1.BackupService.DeleteBackups:output_type -> blixard.v1.DeleteBackupsResponse
-	4,  // 39: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
-	31, // [31:40] is the sub-list for method output_type
-	22, // [22:31] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	25, // 19: blixard.v1.MeasureSharesRequest.vms:type_name -> blixard.v1.MeasureSharesRequest.VmsEntry
+	19, // 20: blixard.v1.MeasureSharesResponse.shares:type_name -> blixard.v1.MeasuredShare
+	9,  // 21: blixard.v1.ListBackupsResponse.backups:type_name -> blixard.v1.Backup
+	9,  // 22: blixard.v1.ListBackupsResponse.missing:type_name -> blixard.v1.Backup
+	9,  // 23: blixard.v1.DeleteBackupsResponse.backups:type_name -> blixard.v1.Backup
+	28, // 24: blixard.v1.MeasureSharesRequest.VmsEntry.value:type_name -> blixard.v1.VMSpec
+	10, // 25: blixard.v1.BackupService.EnableBackups:input_type -> blixard.v1.EnableBackupsRequest
+	11, // 26: blixard.v1.BackupService.DisableBackups:input_type -> blixard.v1.DisableBackupsRequest
+	12, // 27: blixard.v1.BackupService.StartBackups:input_type -> blixard.v1.StartBackupsRequest
+	15, // 28: blixard.v1.BackupService.AcceptBackupLoss:input_type -> blixard.v1.AcceptBackupLossRequest
+	13, // 29: blixard.v1.BackupService.ResumePruning:input_type -> blixard.v1.ResumePruningRequest
+	16, // 30: blixard.v1.BackupService.GetBackupStatus:input_type -> blixard.v1.GetBackupStatusRequest
+	17, // 31: blixard.v1.BackupService.MeasureShares:input_type -> blixard.v1.MeasureSharesRequest
+	20, // 32: blixard.v1.BackupService.ListBackups:input_type -> blixard.v1.ListBackupsRequest
+	22, // 33: blixard.v1.BackupService.DeleteBackups:input_type -> blixard.v1.DeleteBackupsRequest
+	24, // 34: blixard.v1.BackupService.GetRecoverySheet:input_type -> blixard.v1.GetRecoverySheetRequest
+	5,  // 35: blixard.v1.BackupService.EnableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 36: blixard.v1.BackupService.DisableBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 37: blixard.v1.BackupService.StartBackups:output_type -> blixard.v1.BackupStatus
+	5,  // 38: blixard.v1.BackupService.AcceptBackupLoss:output_type -> blixard.v1.BackupStatus
+	5,  // 39: blixard.v1.BackupService.ResumePruning:output_type -> blixard.v1.BackupStatus
+	5,  // 40: blixard.v1.BackupService.GetBackupStatus:output_type -> blixard.v1.BackupStatus
+	18, // 41: blixard.v1.BackupService.MeasureShares:output_type -> blixard.v1.MeasureSharesResponse
+	21, // 42: blixard.v1.BackupService.ListBackups:output_type -> blixard.v1.ListBackupsResponse
+	23, // 43: blixard.v1.BackupService.DeleteBackups:output_type -> blixard.v1.DeleteBackupsResponse
+	4,  // 44: blixard.v1.BackupService.GetRecoverySheet:output_type -> blixard.v1.RecoverySheet
+	35, // [35:45] is the sub-list for method output_type
+	25, // [25:35] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }
@@ -1910,14 +2122,16 @@ func file_blixard_v1_backup_proto_init() {
 		return
 	}
 	file_blixard_v1_alert_proto_init()
+	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_backup_proto_msgTypes[1].OneofWrappers = []any{}
+	file_blixard_v1_backup_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_backup_proto_rawDesc), len(file_blixard_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -34,6 +34,8 @@ const (
 	RestoreKind_RESTORE_KIND_VM RestoreKind = 2
 	// One volume.
 	RestoreKind_RESTORE_KIND_VOLUME RestoreKind = 3
+	// Only in a RestoreItem: a share of a restored VM, whose name is its path on the host.
+	RestoreKind_RESTORE_KIND_SHARE RestoreKind = 4
 )
 
 // Enum value maps for RestoreKind.
@@ -43,12 +45,14 @@ var (
 		1: "RESTORE_KIND_PROJECT",
 		2: "RESTORE_KIND_VM",
 		3: "RESTORE_KIND_VOLUME",
+		4: "RESTORE_KIND_SHARE",
 	}
 	RestoreKind_value = map[string]int32{
 		"RESTORE_KIND_UNSPECIFIED": 0,
 		"RESTORE_KIND_PROJECT":     1,
 		"RESTORE_KIND_VM":          2,
 		"RESTORE_KIND_VOLUME":      3,
+		"RESTORE_KIND_SHARE":       4,
 	}
 )
 
@@ -373,7 +377,7 @@ type RestorePlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What the name of the request stands for.
 	Kind RestoreKind `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.RestoreKind" json:"kind,omitempty"`
-	// The VMs in the order of their starts, and then the named volumes.
+	// The VMs in the order of their starts, then the named volumes, and then the shares.
 	Items []*RestoreItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
 	// The running VMs that are stopped for the change, and started again.
 	RestartedVms []string `protobuf:"bytes,3,rep,name=restarted_vms,json=restartedVms,proto3" json:"restarted_vms,omitempty"`
@@ -383,7 +387,9 @@ type RestorePlan struct {
 	Notes []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
 	// The entries of directories that were not restored, for people, such as: the device "dev/null" in the disk directory of web.
 	// A restore that has left something out sends its plan again at the end, with this field.
-	LeftOut       []string `protobuf:"bytes,20,rep,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
+	LeftOut []string `protobuf:"bytes,20,rep,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
+	// The data that the VMs write, and that are not restored although they have not opted out.
+	Omissions     []*RestoreOmission `protobuf:"bytes,6,rep,name=omissions,proto3" json:"omissions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -460,7 +466,69 @@ func (x *RestorePlan) GetLeftOut() []string {
 	return nil
 }
 
-// RestoreItem is one restored VM with its own disks, or one named volume.
+func (x *RestorePlan) GetOmissions() []*RestoreOmission {
+	if x != nil {
+		return x.Omissions
+	}
+	return nil
+}
+
+// RestoreOmission describes data that a restore leaves out.
+type RestoreOmission struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The data and the cause, for people.
+	Message string `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
+	// The next step, for people.
+	Advice        string `protobuf:"bytes,2,opt,name=advice,proto3" json:"advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreOmission) Reset() {
+	*x = RestoreOmission{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreOmission) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreOmission) ProtoMessage() {}
+
+func (x *RestoreOmission) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreOmission.ProtoReflect.Descriptor instead.
+func (*RestoreOmission) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RestoreOmission) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *RestoreOmission) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+// RestoreItem is one restored VM with its own disks, one named volume, or one share.
 type RestoreItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  RestoreKind            `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.RestoreKind" json:"kind,omitempty"`
@@ -477,14 +545,18 @@ type RestoreItem struct {
 	// The host that gets the data; empty: a VM without data.
 	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
 	// The VM is started. In an isolated restore, the caller starts it.
-	Starts        bool `protobuf:"varint,8,opt,name=starts,proto3" json:"starts,omitempty"`
+	Starts bool `protobuf:"varint,8,opt,name=starts,proto3" json:"starts,omitempty"`
+	// For a share: the size of its data.
+	SizeBytes uint64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// For a share that replaces one: the path that keeps the present data. They don't become an orphaned disk.
+	KeptPath      string `protobuf:"bytes,10,opt,name=kept_path,json=keptPath,proto3" json:"kept_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreItem) Reset() {
 	*x = RestoreItem{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[4]
+	mi := &file_blixard_v1_restore_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +568,7 @@ func (x *RestoreItem) String() string {
 func (*RestoreItem) ProtoMessage() {}
 
 func (x *RestoreItem) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[4]
+	mi := &file_blixard_v1_restore_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +581,7 @@ func (x *RestoreItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreItem.ProtoReflect.Descriptor instead.
 func (*RestoreItem) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RestoreItem) GetKind() RestoreKind {
@@ -568,6 +640,192 @@ func (x *RestoreItem) GetStarts() bool {
 	return false
 }
 
+func (x *RestoreItem) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *RestoreItem) GetKeptPath() string {
+	if x != nil {
+		return x.KeptPath
+	}
+	return ""
+}
+
+type ReadShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a project or a VM, as in RestoreBackupRequest.
+	Name string      `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Kind RestoreKind `protobuf:"varint,2,opt,name=kind,proto3,enum=blixard.v1.RestoreKind" json:"kind,omitempty"`
+	// Use the newest backup that is not later than this (default: the newest).
+	Time *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
+	// Use only the backups with these ids, or beginnings of ids.
+	BackupIds []string `protobuf:"bytes,4,rep,name=backup_ids,json=backupIds,proto3" json:"backup_ids,omitempty"`
+	// The path of the share on its host (default: the only share).
+	Path string `protobuf:"bytes,5,opt,name=path,proto3" json:"path,omitempty"`
+	// Send only the description.
+	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadShareRequest) Reset() {
+	*x = ReadShareRequest{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadShareRequest) ProtoMessage() {}
+
+func (x *ReadShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadShareRequest.ProtoReflect.Descriptor instead.
+func (*ReadShareRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ReadShareRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReadShareRequest) GetKind() RestoreKind {
+	if x != nil {
+		return x.Kind
+	}
+	return RestoreKind_RESTORE_KIND_UNSPECIFIED
+}
+
+func (x *ReadShareRequest) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *ReadShareRequest) GetBackupIds() []string {
+	if x != nil {
+		return x.BackupIds
+	}
+	return nil
+}
+
+func (x *ReadShareRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ReadShareRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
+type ReadShareResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Part:
+	//
+	//	*ReadShareResponse_Item
+	//	*ReadShareResponse_Data
+	Part          isReadShareResponse_Part `protobuf_oneof:"part"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadShareResponse) Reset() {
+	*x = ReadShareResponse{}
+	mi := &file_blixard_v1_restore_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadShareResponse) ProtoMessage() {}
+
+func (x *ReadShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_restore_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadShareResponse.ProtoReflect.Descriptor instead.
+func (*ReadShareResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ReadShareResponse) GetPart() isReadShareResponse_Part {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *ReadShareResponse) GetItem() *RestoreItem {
+	if x != nil {
+		if x, ok := x.Part.(*ReadShareResponse_Item); ok {
+			return x.Item
+		}
+	}
+	return nil
+}
+
+func (x *ReadShareResponse) GetData() []byte {
+	if x != nil {
+		if x, ok := x.Part.(*ReadShareResponse_Data); ok {
+			return x.Data
+		}
+	}
+	return nil
+}
+
+type isReadShareResponse_Part interface {
+	isReadShareResponse_Part()
+}
+
+type ReadShareResponse_Item struct {
+	Item *RestoreItem `protobuf:"bytes,1,opt,name=item,proto3,oneof"`
+}
+
+type ReadShareResponse_Data struct {
+	// The next bytes of the archive. Its first entry is the directory ".", or the only file.
+	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
+}
+
+func (*ReadShareResponse_Item) isReadShareResponse_Part() {}
+
+func (*ReadShareResponse_Data) isReadShareResponse_Part() {}
+
 // RestoreProgress is the present step of a restore.
 type RestoreProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -583,7 +841,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[5]
+	mi := &file_blixard_v1_restore_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +853,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[5]
+	mi := &file_blixard_v1_restore_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +866,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RestoreProgress) GetStep() string {
@@ -648,7 +906,7 @@ type GetProjectFilesRequest struct {
 
 func (x *GetProjectFilesRequest) Reset() {
 	*x = GetProjectFilesRequest{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[6]
+	mi := &file_blixard_v1_restore_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -660,7 +918,7 @@ func (x *GetProjectFilesRequest) String() string {
 func (*GetProjectFilesRequest) ProtoMessage() {}
 
 func (x *GetProjectFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[6]
+	mi := &file_blixard_v1_restore_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -673,7 +931,7 @@ func (x *GetProjectFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProjectFilesRequest.ProtoReflect.Descriptor instead.
 func (*GetProjectFilesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetProjectFilesRequest) GetProject() string {
@@ -718,7 +976,7 @@ type GetProjectFilesResponse struct {
 
 func (x *GetProjectFilesResponse) Reset() {
 	*x = GetProjectFilesResponse{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[7]
+	mi := &file_blixard_v1_restore_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +988,7 @@ func (x *GetProjectFilesResponse) String() string {
 func (*GetProjectFilesResponse) ProtoMessage() {}
 
 func (x *GetProjectFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[7]
+	mi := &file_blixard_v1_restore_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +1001,7 @@ func (x *GetProjectFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProjectFilesResponse.ProtoReflect.Descriptor instead.
 func (*GetProjectFilesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetProjectFilesResponse) GetFiles() []*ProjectFile {
@@ -778,7 +1036,7 @@ type ProjectFiles struct {
 
 func (x *ProjectFiles) Reset() {
 	*x = ProjectFiles{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[8]
+	mi := &file_blixard_v1_restore_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +1048,7 @@ func (x *ProjectFiles) String() string {
 func (*ProjectFiles) ProtoMessage() {}
 
 func (x *ProjectFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[8]
+	mi := &file_blixard_v1_restore_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +1061,7 @@ func (x *ProjectFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProjectFiles.ProtoReflect.Descriptor instead.
 func (*ProjectFiles) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProjectFiles) GetFiles() []*ProjectFile {
@@ -828,7 +1086,7 @@ type ProjectFile struct {
 
 func (x *ProjectFile) Reset() {
 	*x = ProjectFile{}
-	mi := &file_blixard_v1_restore_proto_msgTypes[9]
+	mi := &file_blixard_v1_restore_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +1098,7 @@ func (x *ProjectFile) String() string {
 func (*ProjectFile) ProtoMessage() {}
 
 func (x *ProjectFile) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_restore_proto_msgTypes[9]
+	mi := &file_blixard_v1_restore_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +1111,7 @@ func (x *ProjectFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProjectFile.ProtoReflect.Descriptor instead.
 func (*ProjectFile) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_restore_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProjectFile) GetPath() string {
@@ -904,14 +1162,18 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\x15RestoreBackupResponse\x12-\n" +
 	"\x04plan\x18\x01 \x01(\v2\x17.blixard.v1.RestorePlanH\x00R\x04plan\x129\n" +
 	"\bprogress\x18\x02 \x01(\v2\x1b.blixard.v1.RestoreProgressH\x00R\bprogressB\x06\n" +
-	"\x04part\"\xdb\x01\n" +
+	"\x04part\"\x96\x02\n" +
 	"\vRestorePlan\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12-\n" +
 	"\x05items\x18\x02 \x03(\v2\x17.blixard.v1.RestoreItemR\x05items\x12#\n" +
 	"\rrestarted_vms\x18\x03 \x03(\tR\frestartedVms\x12\x1a\n" +
 	"\bnetworks\x18\x04 \x03(\tR\bnetworks\x12\x14\n" +
 	"\x05notes\x18\x05 \x03(\tR\x05notes\x12\x19\n" +
-	"\bleft_out\x18\x14 \x03(\tR\aleftOut\"\x95\x02\n" +
+	"\bleft_out\x18\x14 \x03(\tR\aleftOut\x129\n" +
+	"\tomissions\x18\x06 \x03(\v2\x1b.blixard.v1.RestoreOmissionR\tomissions\"C\n" +
+	"\x0fRestoreOmission\x12\x18\n" +
+	"\amessage\x18\x01 \x01(\tR\amessage\x12\x16\n" +
+	"\x06advice\x18\x02 \x01(\tR\x06advice\"\xd1\x02\n" +
 	"\vRestoreItem\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12#\n" +
@@ -921,7 +1183,23 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"backupTime\x12\x1a\n" +
 	"\breplaces\x18\x06 \x01(\bR\breplaces\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12\x16\n" +
-	"\x06starts\x18\b \x01(\bR\x06starts\"e\n" +
+	"\x06starts\x18\b \x01(\bR\x06starts\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\t \x01(\x04R\tsizeBytes\x12\x1b\n" +
+	"\tkept_path\x18\n" +
+	" \x01(\tR\bkeptPath\"\xdb\x01\n" +
+	"\x10ReadShareRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x17.blixard.v1.RestoreKindR\x04kind\x12.\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1d\n" +
+	"\n" +
+	"backup_ids\x18\x04 \x03(\tR\tbackupIds\x12\x12\n" +
+	"\x04path\x18\x05 \x01(\tR\x04path\x12#\n" +
+	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\"`\n" +
+	"\x11ReadShareResponse\x12-\n" +
+	"\x04item\x18\x01 \x01(\v2\x17.blixard.v1.RestoreItemH\x00R\x04item\x12\x14\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
+	"\x04part\"e\n" +
 	"\x0fRestoreProgress\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x1d\n" +
 	"\n" +
@@ -942,15 +1220,17 @@ const file_blixard_v1_restore_proto_rawDesc = "" +
 	"\vProjectFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\acontent\x18\x02 \x01(\fR\acontent\x12\x12\n" +
-	"\x04main\x18\x03 \x01(\bR\x04main*s\n" +
+	"\x04main\x18\x03 \x01(\bR\x04main*\x8b\x01\n" +
 	"\vRestoreKind\x12\x1c\n" +
 	"\x18RESTORE_KIND_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESTORE_KIND_PROJECT\x10\x01\x12\x13\n" +
 	"\x0fRESTORE_KIND_VM\x10\x02\x12\x17\n" +
-	"\x13RESTORE_KIND_VOLUME\x10\x032\x98\x02\n" +
+	"\x13RESTORE_KIND_VOLUME\x10\x03\x12\x16\n" +
+	"\x12RESTORE_KIND_SHARE\x10\x042\xe4\x02\n" +
 	"\x0eRestoreService\x12V\n" +
 	"\rRestoreBackup\x12 .blixard.v1.RestoreBackupRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01\x12R\n" +
-	"\vRestoreDisk\x12\x1e.blixard.v1.RestoreDiskRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01\x12Z\n" +
+	"\vRestoreDisk\x12\x1e.blixard.v1.RestoreDiskRequest\x1a!.blixard.v1.RestoreBackupResponse0\x01\x12J\n" +
+	"\tReadShare\x12\x1c.blixard.v1.ReadShareRequest\x1a\x1d.blixard.v1.ReadShareResponse0\x01\x12Z\n" +
 	"\x0fGetProjectFiles\x12\".blixard.v1.GetProjectFilesRequest\x1a#.blixard.v1.GetProjectFilesResponseB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -966,45 +1246,54 @@ func file_blixard_v1_restore_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_restore_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_blixard_v1_restore_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_v1_restore_proto_goTypes = []any{
 	(RestoreKind)(0),                // 0: blixard.v1.RestoreKind
 	(*RestoreBackupRequest)(nil),    // 1: blixard.v1.RestoreBackupRequest
 	(*RestoreDiskRequest)(nil),      // 2: blixard.v1.RestoreDiskRequest
 	(*RestoreBackupResponse)(nil),   // 3: blixard.v1.RestoreBackupResponse
 	(*RestorePlan)(nil),             // 4: blixard.v1.RestorePlan
-	(*RestoreItem)(nil),             // 5: blixard.v1.RestoreItem
-	(*RestoreProgress)(nil),         // 6: blixard.v1.RestoreProgress
-	(*GetProjectFilesRequest)(nil),  // 7: blixard.v1.GetProjectFilesRequest
-	(*GetProjectFilesResponse)(nil), // 8: blixard.v1.GetProjectFilesResponse
-	(*ProjectFiles)(nil),            // 9: blixard.v1.ProjectFiles
-	(*ProjectFile)(nil),             // 10: blixard.v1.ProjectFile
-	(*timestamppb.Timestamp)(nil),   // 11: google.protobuf.Timestamp
+	(*RestoreOmission)(nil),         // 5: blixard.v1.RestoreOmission
+	(*RestoreItem)(nil),             // 6: blixard.v1.RestoreItem
+	(*ReadShareRequest)(nil),        // 7: blixard.v1.ReadShareRequest
+	(*ReadShareResponse)(nil),       // 8: blixard.v1.ReadShareResponse
+	(*RestoreProgress)(nil),         // 9: blixard.v1.RestoreProgress
+	(*GetProjectFilesRequest)(nil),  // 10: blixard.v1.GetProjectFilesRequest
+	(*GetProjectFilesResponse)(nil), // 11: blixard.v1.GetProjectFilesResponse
+	(*ProjectFiles)(nil),            // 12: blixard.v1.ProjectFiles
+	(*ProjectFile)(nil),             // 13: blixard.v1.ProjectFile
+	(*timestamppb.Timestamp)(nil),   // 14: google.protobuf.Timestamp
 }
 var file_blixard_v1_restore_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.RestoreBackupRequest.kind:type_name -> blixard.v1.RestoreKind
-	11, // 1: blixard.v1.RestoreBackupRequest.time:type_name -> google.protobuf.Timestamp
+	14, // 1: blixard.v1.RestoreBackupRequest.time:type_name -> google.protobuf.Timestamp
 	4,  // 2: blixard.v1.RestoreBackupResponse.plan:type_name -> blixard.v1.RestorePlan
-	6,  // 3: blixard.v1.RestoreBackupResponse.progress:type_name -> blixard.v1.RestoreProgress
+	9,  // 3: blixard.v1.RestoreBackupResponse.progress:type_name -> blixard.v1.RestoreProgress
 	0,  // 4: blixard.v1.RestorePlan.kind:type_name -> blixard.v1.RestoreKind
-	5,  // 5: blixard.v1.RestorePlan.items:type_name -> blixard.v1.RestoreItem
-	0,  // 6: blixard.v1.RestoreItem.kind:type_name -> blixard.v1.RestoreKind
-	11, // 7: blixard.v1.RestoreItem.backup_time:type_name -> google.protobuf.Timestamp
-	11, // 8: blixard.v1.GetProjectFilesRequest.time:type_name -> google.protobuf.Timestamp
-	10, // 9: blixard.v1.GetProjectFilesResponse.files:type_name -> blixard.v1.ProjectFile
-	11, // 10: blixard.v1.GetProjectFilesResponse.time:type_name -> google.protobuf.Timestamp
-	10, // 11: blixard.v1.ProjectFiles.files:type_name -> blixard.v1.ProjectFile
-	1,  // 12: blixard.v1.RestoreService.RestoreBackup:input_type -> blixard.v1.RestoreBackupRequest
-	2,  // 13: blixard.v1.RestoreService.RestoreDisk:input_type -> blixard.v1.RestoreDiskRequest
-	7,  // 14: blixard.v1.RestoreService.GetProjectFiles:input_type -> blixard.v1.GetProjectFilesRequest
-	3,  // 15: blixard.v1.RestoreService.RestoreBackup:output_type -> blixard.v1.RestoreBackupResponse
-	3,  // 16: blixard.v1.RestoreService.RestoreDisk:output_type -> blixard.v1.RestoreBackupResponse
-	8,  // 17: blixard.v1.RestoreService.GetProjectFiles:output_type -> blixard.v1.GetProjectFilesResponse
-	15, // [15:18] is the sub-list for method output_type
-	12, // [12:15] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	6,  // 5: blixard.v1.RestorePlan.items:type_name -> blixard.v1.RestoreItem
+	5,  // 6: blixard.v1.RestorePlan.omissions:type_name -> blixard.v1.RestoreOmission
+	0,  // 7: blixard.v1.RestoreItem.kind:type_name -> blixard.v1.RestoreKind
+	14, // 8: blixard.v1.RestoreItem.backup_time:type_name -> google.protobuf.Timestamp
+	0,  // 9: blixard.v1.ReadShareRequest.kind:type_name -> blixard.v1.RestoreKind
+	14, // 10: blixard.v1.ReadShareRequest.time:type_name -> google.protobuf.Timestamp
+	6,  // 11: blixard.v1.ReadShareResponse.item:type_name -> blixard.v1.RestoreItem
+	14, // 12: blixard.v1.GetProjectFilesRequest.time:type_name -> google.protobuf.Timestamp
+	13, // 13: blixard.v1.GetProjectFilesResponse.files:type_name -> blixard.v1.ProjectFile
+	14, // 14: blixard.v1.GetProjectFilesResponse.time:type_name -> google.protobuf.Timestamp
+	13, // 15: blixard.v1.ProjectFiles.files:type_name -> blixard.v1.ProjectFile
+	1,  // 16: blixard.v1.RestoreService.RestoreBackup:input_type -> blixard.v1.RestoreBackupRequest
+	2,  // 17: blixard.v1.RestoreService.RestoreDisk:input_type -> blixard.v1.RestoreDiskRequest
+	7,  // 18: blixard.v1.RestoreService.ReadShare:input_type -> blixard.v1.ReadShareRequest
+	10, // 19: blixard.v1.RestoreService.GetProjectFiles:input_type -> blixard.v1.GetProjectFilesRequest
+	3,  // 20: blixard.v1.RestoreService.RestoreBackup:output_type -> blixard.v1.RestoreBackupResponse
+	3,  // 21: blixard.v1.RestoreService.RestoreDisk:output_type -> blixard.v1.RestoreBackupResponse
+	8,  // 22: blixard.v1.RestoreService.ReadShare:output_type -> blixard.v1.ReadShareResponse
+	11, // 23: blixard.v1.RestoreService.GetProjectFiles:output_type -> blixard.v1.GetProjectFilesResponse
+	20, // [20:24] is the sub-list for method output_type
+	16, // [16:20] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_restore_proto_init() }
@@ -1016,13 +1305,17 @@ func file_blixard_v1_restore_proto_init() {
 		(*RestoreBackupResponse_Plan)(nil),
 		(*RestoreBackupResponse_Progress)(nil),
 	}
+	file_blixard_v1_restore_proto_msgTypes[7].OneofWrappers = []any{
+		(*ReadShareResponse_Item)(nil),
+		(*ReadShareResponse_Data)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_restore_proto_rawDesc), len(file_blixard_v1_restore_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -739,6 +739,9 @@ type VMSpec struct {
 	// Whether the backups of a VM that Nix builds contain its built system (default true). Without the system, a restore
 	// needs the VM's source or a binary cache. A change needs no restart.
 	BackupSystem *bool `protobuf:"varint,761,opt,name=backup_system,json=backupSystem,proto3,oneof" json:"backup_system,omitempty"`
+	// The shares and the disks at a path of the host that backups leave out, at most 64. Each is a mount point in the guest, or
+	// the path on the host. Requires cluster version 2. A change needs no restart.
+	BackupExclude []string `protobuf:"bytes,2010,rep,name=backup_exclude,json=backupExclude,proto3" json:"backup_exclude,omitempty"`
 	// What the VM waits for before it starts, for up to 5 min. At most 64. A restart on the same host does not wait.
 	// 'blixard deploy' adds the entries of depends_on. A change needs no restart.
 	StartAfter []*Dependency `protobuf:"bytes,770,rep,name=start_after,json=startAfter,proto3" json:"start_after,omitempty"`
@@ -1062,6 +1065,13 @@ func (x *VMSpec) GetBackupSystem() bool {
 		return *x.BackupSystem
 	}
 	return false
+}
+
+func (x *VMSpec) GetBackupExclude() []string {
+	if x != nil {
+		return x.BackupExclude
+	}
+	return nil
 }
 
 func (x *VMSpec) GetStartAfter() []*Dependency {
@@ -4579,7 +4589,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb0\x0e\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xd8\x0e\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4627,7 +4637,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\aservice\x18F \x01(\tR\aservice\x12\x19\n" +
 	"\adomains\x18\xaa\x06 \x03(\tR\adomains\x12\x17\n" +
 	"\x06backup\x18\xf8\x05 \x01(\tR\x06backup\x12)\n" +
-	"\rbackup_system\x18\xf9\x05 \x01(\bH\x01R\fbackupSystem\x88\x01\x01\x128\n" +
+	"\rbackup_system\x18\xf9\x05 \x01(\bH\x01R\fbackupSystem\x88\x01\x01\x12&\n" +
+	"\x0ebackup_exclude\x18\xda\x0f \x03(\tR\rbackupExclude\x128\n" +
 	"\vstart_after\x18\x82\x06 \x03(\v2\x16.blixard.v1.DependencyR\n" +
 	"startAfter\x12\x18\n" +
 	"\aone_off\x18\xd0\x0f \x01(\bR\x06oneOff\x1a:\n" +

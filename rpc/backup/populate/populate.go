@@ -42,17 +42,25 @@ func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid str
 		return nil, errors.New("the volume or its host was removed")
 	}
 
-	reader := f.Repository.OpenVolume(ctx, saved)
-	defer reader.Close()
-	stop := repeat(func() { progress(reader.Progress(), saved.DataBytes) })
-	defer stop()
-	leftOut, err = f.Hosts.WriteDisk(ctx, host, uid, reader.Next)
+	err = f.Read(ctx, saved, progress, func(reader *repository.VolumeReader) (err error) {
+		leftOut, err = f.Hosts.WriteDisk(ctx, host, uid, reader.Next)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
 
 	_, err = f.Store.AwaitVolume(ctx, uid)
 	return leftOut, err
+}
+
+// Read calls use with the content of a saved volume or share. progress is as in Volume.
+func (f Populator) Read(ctx context.Context, saved *logv1.SavedVolume, progress func(done, total uint64), use func(*repository.VolumeReader) error) error {
+	reader := f.Repository.OpenVolume(ctx, saved)
+	defer reader.Close()
+	stop := repeat(func() { progress(reader.Progress(), saved.DataBytes) })
+	defer stop()
+	return use(reader)
 }
 
 // repeat calls report several times a second. No call is under way when stop returns.

@@ -94,8 +94,8 @@ func (p *plan) warnOfShares() {
 	p.state.VMs("", func(vm *logv1.VM) bool {
 		hasRejoined := p.saved == nil && !slices.ContainsFunc(p.oldMachines(), func(n *logv1.Node) bool { return n.Id == vm.ShareNodeId })
 		if record.IsTiedByShare(vm) && !hasRejoined {
-			p.warnings = append(p.warnings, fmt.Sprintf("%s has used directories of its host, which no backup has. "+
-				"It waits until you provide them, and run 'blixard vm restart %[1]s'", vm.Name))
+			p.warnings = append(p.warnings, fmt.Sprintf("%s has used directories of its host, which this restore doesn't write. "+
+				"It waits until you provide them, as with 'blixard backup restore vm/%[1]s --to DIRECTORY', and run 'blixard vm restart %[1]s'", vm.Name))
 		}
 		return true
 	})

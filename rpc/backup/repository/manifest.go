@@ -83,7 +83,7 @@ func tagsOf(summary *logv1.BackupSummary) ([]string, error) {
 		tags = append(tags, "vm="+summary.Name)
 	}
 	for _, volume := range summary.Volumes {
-		tags = append(tags, "volume="+volume.Name)
+		tags = append(tags, "volume="+asTag(volume.Name))
 	}
 
 	encoded, err := proto.Marshal(summary)
@@ -98,6 +98,9 @@ func tagsOf(summary *logv1.BackupSummary) ([]string, error) {
 	}
 	return tags, nil
 }
+
+// asTag returns the name of a volume without commas, at which restic splits a tag. The path of a share may have them.
+func asTag(name string) string { return strings.ReplaceAll(name, ",", "_") }
 
 // summaryOf decodes the tags of a backup. The error is restic.ErrUnknownFormat if its summary may refer to data in a way
 // that this version lacks.

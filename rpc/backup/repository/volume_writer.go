@@ -123,7 +123,7 @@ func (w *VolumeWriter) Finish(ctx context.Context) (index *Index, addedBytes uin
 		return parent, 0, nil
 	}
 
-	if err := w.staging.store(ctx, w.index.pieces, volumeTag, w.content.Name); err != nil {
+	if err := w.staging.store(ctx, w.index.pieces, volumeTag, asTag(w.content.Name)); err != nil {
 		return nil, 0, err
 	}
 	w.index.snapshot, err = w.staging.restic.FullID(ctx, w.staging.parent)

@@ -16,6 +16,7 @@ const (
 	kindProject = blixardv1.RestoreKind_RESTORE_KIND_PROJECT
 	kindVM      = blixardv1.RestoreKind_RESTORE_KIND_VM
 	kindVolume  = blixardv1.RestoreKind_RESTORE_KIND_VOLUME
+	kindShare   = blixardv1.RestoreKind_RESTORE_KIND_SHARE
 
 	listAdvice = "'blixard backup list' shows the backups"
 )
@@ -96,7 +97,7 @@ func (c candidates) find(kind blixardv1.RestoreKind, name string) *logv1.BackupS
 func volumeNamed(backup *logv1.BackupSummary, name string) *logv1.SavedVolume {
 	for _, saved := range backup.Volumes {
 		isThatDisk := vmspec.IsOwnVolumeName(saved.Name) && name == backup.Name+"/"+saved.Disk
-		if saved.Name == name || isThatDisk {
+		if !corebackup.IsShare(saved) && (saved.Name == name || isThatDisk) {
 			return saved
 		}
 	}

@@ -144,6 +144,11 @@ func (p *plan) vmsToStop(state *cluster.State) []*logv1.VM {
 			vms = append(vms, vm)
 		}
 	}
+	for _, user := range p.usersOfShares(state) {
+		if !slices.Contains(vms, user) {
+			vms = append(vms, user)
+		}
+	}
 	return inStartOrder(vms)
 }
 

@@ -6,6 +6,7 @@
 //	kept.go       reuses the volumes that an interrupted restore has read
 //	rehearse.go   tries the plan on a fork of the state, which also chooses the hosts
 //	run.go        populates staged volumes, stops the VMs, puts the volumes in place, and starts the VMs
+//	shares.go     decides which shares are restored, and stages and swaps them; read_share.go sends one to a client
 //	system.go     writes the Nix systems into the store of a host
 //	disk.go       rehearses and runs a plan for one orphaned or deleted disk, in place of a backup
 //	files.go      returns and restores the files from which a project was deployed

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -35,6 +36,9 @@ type plan struct {
 	// deleted and retired are the VMs of state that the restore displaces. The retired ones are only stopped.
 	deleted, retired []*logv1.VM
 	notes            []string
+	// shares are replaced on their hosts, or only read in an isolated restore.
+	shares    []*plannedShare
+	omissions []*blixardv1.RestoreOmission
 	// owner is the VM whose own disk RestoreDisk replaces, or nil.
 	owner *logv1.VM
 }
@@ -49,6 +53,9 @@ type sources struct {
 	missing       []*logv1.BackupSummary
 	readManifest  func(id string) (*logv1.BackupManifest, error)
 	secretDiffers func(present *logv1.Secret, value []byte) bool
+	inspectShare  func(host *logv1.Node, share *hostv1.HostShare) (*hostv1.InspectShareResponse, error)
+	// keptSuffix ends the path under which a replaced share is kept.
+	keptSuffix string
 }
 
 // plannedVolume is a named volume or an own disk that gets the data of a backup.
@@ -116,6 +123,9 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 	}
 	for _, vm := range p.vms {
 		if err := p.addOtherMounts(vm); err != nil {
+			return nil, err
+		}
+		if err := p.addSharesOf(vm); err != nil {
 			return nil, err
 		}
 		if p.hasOwnNetworks() {
@@ -200,7 +210,7 @@ func (p *plan) backupOfResource(kind blixardv1.RestoreKind, name string) *logv1.
 // yet. That requires the same data: all volumes of the backup, except a writable layer, are still those of the project.
 func (p *plan) isOfPredecessor(backup *logv1.BackupSummary) bool {
 	isGone := func(saved *logv1.SavedVolume) bool {
-		return !isWritableLayer(saved) && saved.Uid != p.project.ProjectVolumes[saved.Name]
+		return !isWritableLayer(saved) && !corebackup.IsShare(saved) && saved.Uid != p.project.ProjectVolumes[saved.Name]
 	}
 	return backup.Project == p.req.Name && !slices.ContainsFunc(backup.Volumes, isGone)
 }
@@ -377,7 +387,7 @@ func resumes(saved *logv1.VM) bool { return shouldRun(saved) && !saved.Spec.GetO
 
 // public returns the plan for the caller.
 func (p *plan) public() *blixardv1.RestorePlan {
-	out := &blixardv1.RestorePlan{Kind: p.kind, Notes: p.notes}
+	out := &blixardv1.RestorePlan{Kind: p.kind, Notes: p.notes, Omissions: p.omissions}
 	for _, vm := range p.vms {
 		out.Items = append(out.Items, &blixardv1.RestoreItem{
 			Kind:         kindVM,
@@ -402,7 +412,11 @@ func (p *plan) public() *blixardv1.RestorePlan {
 		})
 	}
 
-	out.RestartedVms = namesOfVMs(p.withoutDisplaced(p.runningVMs(p.state)))
+	for _, share := range p.shares {
+		out.Items = append(out.Items, share.item(p.keptSuffix))
+	}
+
+	out.RestartedVms = namesOfVMs(p.withoutDisplaced(onlyRunning(p.vmsToStop(p.state))))
 	for _, network := range p.networks {
 		out.Networks = append(out.Networks, network.Name)
 	}

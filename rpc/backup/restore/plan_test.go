@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
@@ -37,6 +38,8 @@ type scene struct {
 	state      *cluster.State
 	backups    []*logv1.BackupManifest
 	unreadable error
+	// shareObstacle is the answer of each host about a share.
+	shareObstacle string
 }
 
 func newScene(t *testing.T) *scene {
@@ -122,6 +125,9 @@ func (s *scene) tryPlan(request string) (*plan, error) {
 		listing:       &repository.Listing{Unreadable: s.unreadable},
 		readManifest:  func(id string) (*logv1.BackupManifest, error) { return manifests[id], nil },
 		secretDiffers: func(present *logv1.Secret, value []byte) bool { return string(present.Encrypted) != string(value) },
+		inspectShare: func(_ *logv1.Node, share *hostv1.HostShare) (*hostv1.InspectShareResponse, error) {
+			return &hostv1.InspectShareResponse{ResolvedPath: share.Path, Exists: true, Obstacle: s.shareObstacle}, nil
+		},
 	}
 	for _, manifest := range s.backups {
 		from.listing.Backups = append(from.listing.Backups, manifest.Summary)

@@ -153,6 +153,7 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 		for _, spec := range vm.specs() {
 			spec.Backup = vm.present.Spec.Backup // as in a rollback
 			spec.BackupSystem = vm.present.Spec.BackupSystem
+			spec.BackupExclude = vm.present.Spec.BackupExclude
 		}
 		vm.keepPresentCopies()
 	}
@@ -190,17 +191,21 @@ func (p *plan) planShares(vm *plannedVM) {
 		return
 	}
 	vm.op.ExistingPaths = paths
-	listed := strings.Join(paths, ", ")
+
+	// addSharesOf reports the paths that backups should have.
+	covered := p.backupPathsOf(vm)
+	isCovered := func(path string) bool { return covered.Saves(path) || slices.Contains(covered.Images, path) }
+	if others := slices.DeleteFunc(slices.Clone(paths), isCovered); len(others) > 0 {
+		p.note("%s uses %s on its host, which backups leave out.", vm.op.Name, strings.Join(others, ", "))
+	}
 
 	host := p.hostWithPaths(vm, paths)
 	if host == nil {
-		p.note("%s uses %s on its host, which no backup contains. No host is known to have that, "+
-			"so the VM starts only after you have restored it there, or created it.", vm.op.Name, listed)
+		p.note("No host is known to have %s, so %s starts only after you have restored it there, or created it.", strings.Join(paths, ", "), vm.op.Name)
 		return
 	}
 	vm.shareHost = host.Name
 	vm.op.ShareNodeId = host.Id
-	p.note("%s uses %s on its host, which no backup contains.", vm.op.Name, listed)
 }
 
 // hostWithPaths returns a host that has the paths of a VM according to the cluster or to the user, or nil.

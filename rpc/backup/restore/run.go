@@ -56,6 +56,7 @@ func (r *run) beginStep(step string) func(done, total uint64) {
 
 // execute restores all that the plan has. Its error tells what has changed.
 func (r *run) execute(ctx context.Context) error {
+	defer r.discardShares(context.WithoutCancel(ctx))
 	if err := r.copyData(ctx); err != nil {
 		return explain(ctx, err, nothingReplaced+" (while "+r.progress.Load().Step+")")
 	}
@@ -66,6 +67,11 @@ func (r *run) execute(ctx context.Context) error {
 		return r.fail(steady, err, nothingReplaced)
 	}
 	if err := r.makeWay(ctx); err != nil {
+		return r.fail(steady, err, nothingReplaced)
+	}
+
+	// The shares come first, because the new disks are backed up at once, and that backup must have the shares that fit them.
+	if err := r.swapShares(steady); err != nil {
 		return r.fail(steady, err, nothingReplaced)
 	}
 	if outcome, err := r.putInPlace(steady); err != nil {
@@ -106,6 +112,14 @@ func (r *run) keepDisplacedDown() string {
 
 // fail starts the VMs that the restore has stopped, and returns its error.
 func (r *run) fail(ctx context.Context, cause error, outcome string) error {
+	// A VM must not run with the shares of one time, and the disks of another.
+	if swapped := r.plan.describeSwapped(); swapped != "" {
+		if outcome == nothingReplaced {
+			outcome = "no disk was restored"
+		}
+		outcome += ", but " + swapped + ", and the VMs stay stopped"
+		r.stopped = nil
+	}
 	if len(r.gone) > 0 {
 		outcome += ", but " + strings.Join(r.gone, ", ") + " had been deleted for the restore"
 	}
@@ -144,6 +158,12 @@ func (r *run) copyData(ctx context.Context) error {
 	volumes := r.plan.allVolumes()
 	for i, volume := range volumes {
 		if err := r.copyVolume(ctx, volume, fmt.Sprintf("%d of %d", i+1, len(volumes))); err != nil {
+			return err
+		}
+	}
+
+	for _, share := range r.plan.shares {
+		if err := r.copyShare(ctx, share); err != nil {
 			return err
 		}
 	}

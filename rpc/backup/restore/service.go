@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -123,6 +124,10 @@ func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupReques
 		missing:       backup.Missing(earlier, listing),
 		readManifest:  manifestReader(ctx, repo),
 		secretDiffers: s.Keys.SecretDiffers,
+		inspectShare: func(host *logv1.Node, share *hostv1.HostShare) (*hostv1.InspectShareResponse, error) {
+			return s.Hosts.InspectShare(ctx, host, &hostv1.InspectShareRequest{Share: share, ForRestore: true})
+		},
+		keptSuffix: ".before-restore-" + time.Now().UTC().Format("20060102-150405"),
 	}, req)
 	if err != nil {
 		return nil, err

@@ -54,7 +54,7 @@ var Keys = []KeyGroup{
 		Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
 	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
 	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
-	{Parent: service + "." + extension, Keys: "backup copies cpu_model domains hypervisor kernel_version live on_host_loss on_lease_end pod size template"},
+	{Parent: service + "." + extension, Keys: "backup backup_exclude copies cpu_model domains hypervisor kernel_version live on_host_loss on_lease_end pod size template"},
 	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.backup x-blixard.per_replica"},
 	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
 	{Parent: "secrets.*", Keys: "name external labels file environment"},
@@ -100,6 +100,7 @@ var Keys = []KeyGroup{
 var ExtensionHelp = map[string]struct{ Example, Description string }{
 	"backup": {"hourly", "When the data is backed up: off, hourly, daily, weekly, a time such as '03:00' or 'sun 03:00', " +
 		"or an interval such as 'every 6h' (default: the cluster's schedule)."},
+	"backup_exclude": {"[/media]", "Mounts of local paths, by their targets, that backups leave out while they are shared with the host."},
 	"copies":         {"3", "The number of hosts that keep the data, 1 to 3 (default on three or more machines: 2 for a service with a volume)."},
 	"cpu_model":      {"EPYC-v3,+ibpb", "QEMU's CPU model, for live moves between hosts with different CPUs (default: the host's CPU)."},
 	"default_memory": {"256m-4g", "The memory reservation and limit of the services that set none (default 128m-2g)."},

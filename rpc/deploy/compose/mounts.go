@@ -48,6 +48,7 @@ func (c converter) convertVolumes() {
 	}
 	c.bindRepeatedVolumes()
 	c.markLiveMounts()
+	c.spec.BackupExclude = c.readLocalTargets("backup_exclude")
 }
 
 func cleanSubpath(subpath string) string {
@@ -57,29 +58,37 @@ func cleanSubpath(subpath string) string {
 	return ""
 }
 
-// markLiveMounts applies x-blixard.live, which lists the targets of local mounts.
+// markLiveMounts applies x-blixard.live.
 func (c converter) markLiveMounts() {
-	const advice = "for the mount ./films:/media, write live: [/media]"
+	targets := c.readLocalTargets("live")
+	for i, mount := range c.out.Mounts {
+		if slices.Contains(targets, mount.Target) && !mount.IsSystemFile {
+			c.out.Mounts[i].Live = true
+		}
+	}
+}
+
+// readLocalTargets returns a key of x-blixard that lists the targets of local mounts.
+func (c converter) readLocalTargets(key string) (targets []string) {
+	advice := "for the mount ./films:/media, write " + key + ": [/media]"
 	options, _ := c.in.Extensions[extension].(mapping)
-	targets, isList := options["live"].([]any)
-	if options["live"] != nil && !isList {
-		c.refuse(c.at(extension, "live"), "the value is not a list", advice)
+	values, isList := options[key].([]any)
+	if options[key] != nil && !isList {
+		c.refuse(c.at(extension, key), "the value is not a list", advice)
 	}
 
-	for _, value := range targets {
+	for _, value := range values {
 		target := path.Clean(fmt.Sprint(value))
 		isBound := slices.ContainsFunc(c.in.Volumes, func(mount types.ServiceVolumeConfig) bool {
 			return mount.Type == types.VolumeTypeBind && path.Clean(mount.Target) == target
 		})
 		if !isBound {
-			c.refuse(c.at(extension, "live"), fmt.Sprint("the service mounts no local path at ", value), advice)
+			c.refuse(c.at(extension, key), fmt.Sprint("the service mounts no local path at ", value), advice)
+			continue
 		}
-		for i, mount := range c.out.Mounts {
-			if mount.Target == target && !mount.IsSystemFile {
-				c.out.Mounts[i].Live = true
-			}
-		}
+		targets = append(targets, target)
 	}
+	return targets
 }
 
 // bindRepeatedVolumes leaves one mount of each volume, because a VM has a disk only once. Its other paths become bind mounts.

@@ -61,11 +61,12 @@ func (p *Plan) planBackupOf(c *Change) error {
 		return nil
 	}
 
-	if paths := vmspec.WrittenPaths(c.Before.EffectiveSpec); len(paths) > 0 {
+	paths := vmspec.BackupPathsOf(c.Before.EffectiveSpec, nil, nil)
+	if len(paths.Images) > 0 {
 		return refuse("move the data into a disk as 'blixard vm explain "+c.Name+"' shows, or save them yourself and leave out --backup",
-			"--backup can't save the data of %s in %s, because no backup contains the paths of a host", c.Name, paths[0].Path)
+			"--backup can't save the data of %s in %s, because no backup contains the images of a host", c.Name, paths.Images[0])
 	}
-	hasData := writesDisks(old) || old.GetProcess() != nil // a process has its directory
+	hasData := writesDisks(old) || len(paths.Shares) > 0 || old.GetProcess() != nil // a process has its directory
 	if !hasData {
 		return nil
 	}

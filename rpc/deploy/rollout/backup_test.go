@@ -86,12 +86,18 @@ func TestBackupCoversTheDataOfChangedVMs(t *testing.T) {
 	}
 }
 
-func TestBackupRefusesDataInAShare(t *testing.T) {
+func TestBackupSavesASharedDirectoryButRefusesAnImageOfTheHost(t *testing.T) {
 	c := newFake(t, 1)
 	c.rollOut(shopVersion(1, 0), Options{}, breakage{})
 	named(c.VMs, "web").EffectiveSpec = &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/srv/uploads"}}}
+	if saved := c.plan(shopVersion(2, 0), Options{Backup: true}).BackupVMs; !slices.Contains(saved, "web") {
+		t.Errorf("the deploy saves %v", saved)
+	}
+
+	nixos := &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Disks: []*blixardv1.NixosDisk{{Path: "/srv/web.img"}}}}
+	named(c.VMs, "web").EffectiveSpec = &blixardv1.VMSpec{Source: nixos}
 	_, err := NewPlan(shopVersion(2, 0), &c.Cluster, Options{Backup: true})
-	if !strings.Contains(fmt.Sprint(err), "the data of web in /srv/uploads") {
+	if !strings.Contains(fmt.Sprint(err), "the data of web in /srv/web.img") {
 		t.Errorf("got %v", err)
 	}
 }

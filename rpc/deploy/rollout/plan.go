@@ -911,6 +911,12 @@ func (c *Change) addAdjustment(req *blixardv1.UpdateVMRequest) {
 	req.Revision = c.Before.Revision
 	req.Spec = &blixardv1.VMSpec{Backup: c.Spec.Backup, BackupSystem: c.Spec.BackupSystem, OnHostLoss: c.Spec.OnHostLoss, StartAfter: c.Spec.StartAfter}
 	req.UpdateMask = append(req.UpdateMask, backupPath, "spec.backup_system", "spec.on_host_loss", "spec.start_after")
+
+	// A server of release 0.1.0 refuses the name of this field.
+	if !slices.Equal(c.Spec.BackupExclude, c.Before.Spec.BackupExclude) {
+		req.Spec.BackupExclude = c.Spec.BackupExclude
+		req.UpdateMask = append(req.UpdateMask, "spec.backup_exclude")
+	}
 }
 
 // removal returns the request that deletes a VM. last is the answer to the last change of that VM, or nil.

@@ -134,7 +134,7 @@ func (p *Plan) planPod(pod *Change) error {
 	if err != nil {
 		return err
 	}
-	g.Spec, err = p.mergeSettings(g)
+	g.Spec, err = p.mergeSettings(g, containers)
 	if err != nil {
 		return err
 	}

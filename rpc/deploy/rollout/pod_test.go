@@ -254,6 +254,21 @@ func TestPodDoesNotChooseBetweenVolumesOfReplicas(t *testing.T) {
 	c.refuses(f, "has its own data in data-a-1")
 }
 
+func TestServiceInAPodExcludesOnlyItsOwnShareFromBackups(t *testing.T) {
+	f := shop(service("a", "i", "data"), service("b", "i", "data"))
+	for _, s := range f.Services {
+		s.Spec.Shares = []*blixardv1.Share{{Tag: "files", Source: "/srv/" + s.Name, MountPoint: "/files"}}
+	}
+	f.Services[0].Spec.BackupExclude = []string{"/files"}
+
+	c := newFake(t, 1)
+	c.deploy(f)
+	if excluded := c.VMs[0].Spec.BackupExclude; !slices.Equal(excluded, []string{"/srv/a"}) {
+		t.Errorf("the pod excludes %v", excluded)
+	}
+	c.expect(only("b", f), Options{}, "")
+}
+
 func TestPodRefusesConflictingSettings(t *testing.T) {
 	for field, specs := range map[string][2]*blixardv1.VMSpec{
 		"copies":                  {{Copies: 2}, {Copies: 3}},

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -26,7 +27,7 @@ func WithSettings(spec, settings *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // mergeSettings returns the settings of a pod. The value of one service applies to all, and two values are refused.
 // Skipped services count too, so that a deploy of some services gives the same result as one of all.
-func (p *Plan) mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
+func (p *Plan) mergeSettings(pod *Group, containers []*blixardv1.Container) (*blixardv1.VMSpec, error) {
 	var sources []*Service
 	for _, service := range pod.PodServices {
 		if len(pod.containerNames(service.Name)) == 0 || service.IsOneOff() {
@@ -49,13 +50,29 @@ func (p *Plan) mergeSettings(pod *Group) (*blixardv1.VMSpec, error) {
 		}
 
 		settings.StartAfter = append(settings.StartAfter, p.startAfter(pod.outside(source.DependsOn))...)
+		settings.BackupExclude = excludedSources(source, pod.containerNames(source.Name), containers)
 		if len(settings.Devices) > 0 { // Merge appends lists
 			merged.Devices = nil
 		}
 		proto.Merge(merged, settings)
 	}
 	merged.StartAfter = mergeDependencies(merged.StartAfter)
+	merged.BackupExclude = slices.Compact(slices.Sorted(slices.Values(merged.BackupExclude)))
 	return merged, nil
+}
+
+// excludedSources returns the backup_exclude of a service as paths of the host, because another service of its pod may
+// have other data at the same mount point. names are those of its containers.
+func excludedSources(service *Service, names []string, containers []*blixardv1.Container) (sources []string) {
+	for _, container := range containers {
+		for _, share := range container.Shares {
+			use := bootspec.PathUse{Path: share.Source, MountPoint: share.MountPoint}
+			if slices.Contains(names, container.Name) && vmspec.IsExcludedFromBackups(service.Spec, use) {
+				sources = append(sources, share.Source)
+			}
+		}
+	}
+	return sources
 }
 
 // settingsOfOrphan returns the settings that a pod keeps for a service which the source no longer has.
@@ -93,6 +110,7 @@ func conflictOf(a, b *blixardv1.VMSpec) string {
 	}
 	a.Require = nil
 	a.StartAfter = nil
+	a.BackupExclude = nil
 
 	first := a.ProtoReflect()
 	second := b.ProtoReflect()

@@ -132,12 +132,8 @@ func (p *Plan) warnOfIgnoredPolicies(c *Change) {
 		addOnce(&p.Warnings, "%s stays on a lost host in spite of on_host_loss replace, because of %s.", c.group.Name, vmspec.DescribeTies(obstacles))
 	}
 
-	if written := vmspec.WrittenPaths(source); vmspec.HasBackupSchedule(source) && len(written) > 0 {
-		var paths []string
-		for _, use := range written {
-			paths = append(paths, use.Path)
-		}
-		addOnce(&p.Notes, "The backups of %s don't contain %s.", c.group.Name, listNames(paths))
+	if images := vmspec.BackupPathsOf(source, nil, nil).Images; vmspec.HasBackupSchedule(source) && len(images) > 0 {
+		addOnce(&p.Notes, "The backups of %s don't contain %s.", c.group.Name, listNames(images))
 	}
 }
 

@@ -25,7 +25,7 @@ func (a AllowedPaths) CheckTarget(what, path string) error {
 	if !a.Allows(path) {
 		return a.Refusal(what, path)
 	}
-	target, err := resolveExisting(path)
+	target, err := ResolveExisting(path)
 	if err != nil {
 		return fmt.Errorf("%s: follow the links in %s: %w", what, path, err)
 	}
@@ -38,7 +38,7 @@ func (a AllowedPaths) CheckTarget(what, path string) error {
 // AllowsTarget reports whether guests may use a path without symbolic links. The allowed paths may have links.
 func (a AllowedPaths) AllowsTarget(target string) bool {
 	for _, allowed := range a {
-		dir, err := resolveExisting(allowed)
+		dir, err := ResolveExisting(allowed)
 		if err == nil && bootspec.Within(target, []string{dir}) {
 			return true
 		}
@@ -46,16 +46,16 @@ func (a AllowedPaths) AllowsTarget(target string) bool {
 	return false
 }
 
-// resolveExisting resolves the links in the part of an absolute path that exists. A link to a missing file is an error,
+// ResolveExisting resolves the links in the part of an absolute path that exists. A link to a missing file is an error,
 // because a write would create that file.
-func resolveExisting(path string) (string, error) {
+func ResolveExisting(path string) (string, error) {
 	_, err := os.Lstat(path)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return filepath.EvalSymlinks(path)
 	}
 
 	path = filepath.Clean(path)
-	parent, err := resolveExisting(filepath.Dir(path))
+	parent, err := ResolveExisting(filepath.Dir(path))
 	return filepath.Join(parent, filepath.Base(path)), err
 }
 

@@ -24,6 +24,8 @@ type Options struct {
 	Directory bool
 	// KeepOwners keeps the user and group ids of the archive, its ACLs, and the set-group-ID bits of directories.
 	KeepOwners bool
+	// OwnersIfPermitted lets KeepOwners skip a user or a group that the caller may not give to a file.
+	OwnersIfPermitted bool
 	// Privileged keeps what gives rights: set-ID bits, devices, and extended attributes other than user.*,
 	// such as capabilities. Unpack then also follows a destination that is a symbolic link.
 	// Never use it for the archive of a guest.
@@ -436,7 +438,12 @@ func (u *unpacker) setOwner(root *os.Root, name string, h *tar.Header) error {
 	if !u.KeepOwners {
 		return nil
 	}
-	return root.Lchown(name, h.Uid, h.Gid)
+	err := root.Lchown(name, h.Uid, h.Gid)
+	if u.OwnersIfPermitted && errors.Is(err, fs.ErrPermission) {
+		_ = root.Lchown(name, -1, h.Gid) // succeeds for a group of the caller
+		return nil
+	}
+	return err
 }
 
 func (u *unpacker) modeOf(h *tar.Header) fs.FileMode {

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/share"
 )
 
 // spaceInterval is how often the free space of the host is checked.
@@ -43,7 +44,7 @@ type Source struct {
 	CheckSize func(uid string) error
 }
 
-// Volume is a volume of this host.
+// Volume is a volume of this host, or a share.
 type Volume struct {
 	UID, ParentToken string
 	Path             string
@@ -52,6 +53,8 @@ type Volume struct {
 	Disk, Server string
 	// LacksProxy is set if the guest has started before backups covered the volume, and a restart would give it a proxy.
 	LacksProxy bool
+	// FindShare is set only for a share. An error skips the share.
+	FindShare func() (share.Share, error)
 }
 
 func (v Volume) wrap(err error) error {
@@ -104,6 +107,7 @@ type capture struct {
 	hypervisor     driver.Capture // or nil
 	served         []*blockserver.Capture
 	files, scratch []*os.File
+	shares         []*share.Copy
 	releaseSlot    func()
 }
 
@@ -145,6 +149,9 @@ func (c *capture) release() {
 	}
 	for _, file := range append(c.files, c.scratch...) {
 		_ = file.Close() // no data need to be kept
+	}
+	for _, opened := range c.shares {
+		opened.Close()
 	}
 	c.releaseSlot()
 }
@@ -193,6 +200,7 @@ func (c *capture) takeAndSend(ctx context.Context, send sendFunc) error {
 			directory.Prepare(ctx)
 		}
 	}
+	c.prepareShares(ctx)
 
 	moment, err := c.takeMoment(ctx)
 	if err != nil {

@@ -13,4 +13,5 @@
 //
 // Without reflinks, that pause lasts for a local copy, and the moment has the remedy. So the executor gives such a file a block
 // server at the start of its VM, if it can. A directory is copied beforehand, and its changed files again during a pause.
+// So is a share, but its failure skips only that share.
 package backup

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -39,6 +41,9 @@ func (c *capture) takeMoment(ctx context.Context) (*hostv1.CaptureMoment, error)
 		if c.needsPause() {
 			return c.Guest.WhilePaused(ctx, c.fixAll)
 		}
+		if slices.ContainsFunc(c.views, hasShareToTake) {
+			return c.fixAllPausedIfPossible(ctx)
+		}
 		return c.fixAll(ctx)
 	})
 	if err := c.Guest.whileFrozen(ctx, fix); err != nil {
@@ -52,11 +57,26 @@ func (c *capture) takeMoment(ctx context.Context) (*hostv1.CaptureMoment, error)
 	return moment, nil
 }
 
+// fixAllPausedIfPossible is for a guest that needs a pause only for its shares. Not each hypervisor can pause, and that must not
+// cost the disks. The copy of a share notices a write.
+func (c *capture) fixAllPausedIfPossible(ctx context.Context) error {
+	var wasPaused atomic.Bool
+	err := c.Guest.WhilePaused(ctx, func(ctx context.Context) error {
+		wasPaused.Store(true)
+		return c.fixAll(ctx)
+	})
+	if err == nil || wasPaused.Load() || ctx.Err() != nil {
+		return err
+	}
+	return c.fixAll(ctx)
+}
+
 // needsPause reports whether the volumes have no common moment while the guest runs. QEMU fixes all its disks at once,
 // and so do block servers.
 func (c *capture) needsPause() bool {
 	for _, view := range c.views {
-		if _, needsPause := view.(pausedView); needsPause {
+		_, isShare := view.(*shareView)
+		if _, needsPause := view.(pausedView); needsPause && !isShare {
 			return true
 		}
 	}
@@ -102,7 +122,11 @@ func (c *capture) take(ctx context.Context, volume Volume, view pausedView) erro
 	}
 
 	if copied >= longCopyBytes && c.whyLongPause == "" {
-		c.whyLongPause = fmt.Sprintf("the VM was paused while its host copied %d MiB of the disk %s; %s", copied>>20, volume.Disk, view.remedy())
+		what := "the disk " + volume.Disk
+		if volume.FindShare != nil {
+			what = fmt.Sprintf("the share %.300s", volume.Path)
+		}
+		c.whyLongPause = fmt.Sprintf("the VM was paused while its host copied %d MiB of %s; %s", copied>>20, what, view.remedy())
 	}
 	return err
 }

@@ -37,6 +37,9 @@ func (c *capture) sendVolume(ctx context.Context, volume Volume, view view, send
 	if err != nil {
 		return 0, err
 	}
+	if volume.FindShare != nil {
+		return read, nil
+	}
 	if err := c.CheckSize(volume.UID); err != nil {
 		return 0, err
 	}

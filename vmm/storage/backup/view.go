@@ -83,6 +83,9 @@ func (c *capture) prepareHypervisor(ctx context.Context, abort func(error)) erro
 }
 
 func (c *capture) newView(volume Volume) (view, error) {
+	if volume.FindShare != nil {
+		return c.newShareView(volume), nil
+	}
 	if volume.isDirectory() {
 		scratch, err := c.createScratch(0)
 		return directoryView{&storage.DirectoryCopy{Archiver: c.Archiver, Dir: volume.Path, Scratch: scratch}}, err

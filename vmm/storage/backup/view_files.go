@@ -110,11 +110,13 @@ func copiedContent(disk storage.RawDisk, size int64) content {
 // directoryView is the archive of a temporary copy.
 type directoryView struct{ *storage.DirectoryCopy }
 
-// take tries again after a change, because an archive must not have a part of a rename.
-func (v directoryView) take(ctx context.Context) (total int64, _ error) {
+func (v directoryView) take(ctx context.Context) (int64, error) { return finishCopy(ctx, v.Finish) }
+
+// finishCopy tries again after a change, because an archive must not have a part of a rename.
+func finishCopy(ctx context.Context, finish func(context.Context) (int64, error)) (total int64, _ error) {
 	const attempts = 3
 	for attempt := 1; ; attempt++ {
-		copied, err := v.Finish(ctx)
+		copied, err := finish(ctx)
 		total += copied
 		if !errors.Is(err, storage.ErrWritten) || attempt == attempts {
 			return total, err

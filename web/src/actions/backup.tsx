@@ -42,7 +42,7 @@ export function restore(content: Content, onlyBeside = false) {
     role: Role.ADMIN,
     effect:
       kind === RestoreKind.VM
-        ? "The VM gets the spec, the image, the disks and the volumes of a backup."
+        ? "The VM gets the spec, the image, the disks, the volumes and the shares of a backup."
         : "The volume gets the data of a backup. The VMs that use it keep their specs and images.",
 
     async loadFields(options) {
@@ -86,7 +86,9 @@ export function restore(content: Content, onlyBeside = false) {
 
 function describeItem(item: RestoreItem) {
   const change = item.replaces ? "returns to" : "is created from";
-  return `The ${nounOf(item)} ${titleOf(item)} ${change} the backup of ${dayAndTime(item.backupTime)}.`;
+  const subject = item.kind === RestoreKind.SHARE ? `share ${item.name}` : `${nounOf(item)} ${titleOf(item)}`;
+  const kept = item.keptPath ? " Its present files stay beside it." : "";
+  return `The ${subject} ${change} the backup of ${dayAndTime(item.backupTime)}.${kept}`;
 }
 
 function Steps({ plan }: { plan: RestorePlan }) {
@@ -94,6 +96,7 @@ function Steps({ plan }: { plan: RestorePlan }) {
   if (plan.restartedVms.length)
     steps.push(`These VMs will restart with the restored data: ${plan.restartedVms.join(", ")}.`);
   if (plan.networks.length) steps.push(`New networks: ${plan.networks.join(", ")}.`);
+  steps.push(...plan.omissions.map(({ message }) => `Warning: ${message}.`));
 
   return (
     <ul class="steps" aria-label="Plan">

@@ -31,6 +31,7 @@ export function backupState(
   if (failed) return { text: "Failed", tone: "bad" };
   if (!saved) return { text: "No backup yet", tone: "warn" };
   if (!status.enabled) return { text: "No longer saved", tone: "warn" };
+  if (saved.incomplete) return { text: "Incomplete", tone: "bad" };
 
   const subject = `${BackupKind[kind].toLowerCase()}/${name}`;
   const hasAlert = status.alerts.some((alert) => alert.subject === subject);

@@ -59,6 +59,7 @@ func (c *enableCmd) Run(cli *cmdclient.Client) error {
 	}
 	if cli.Format.IsTable() {
 		fmt.Fprint(cli.Out, describeSettings(status))
+		printShares(cli, status)
 		printGaps(cli.Out, status)
 	}
 
@@ -72,7 +73,11 @@ func (c *enableCmd) Run(cli *cmdclient.Client) error {
 			}
 		}
 	}
-	return awaitBackups(cli, status)
+	subjects, err := awaitBackups(cli, status)
+	if err != nil {
+		return err
+	}
+	return checkComplete(subjects)
 }
 
 func enable(cli *cmdclient.Client, request *blixardv1.EnableBackupsRequest) (status *blixardv1.BackupStatus, err error) {

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -59,17 +60,20 @@ func (c choice) request(cli *cmdclient.Client) (*blixardv1.RestoreBackupRequest,
 type restoreCmd struct {
 	Choice choice `embed:""`
 	Name   string `placeholder:"NAME" help:"Restore beside the original, under this name. Such VMs stay stopped."`
+	To     string `placeholder:"DIRECTORY" help:"Only copy the files of a share into this new or empty directory on this machine."`
+	Share  string `placeholder:"PATH" help:"With --to: the path of the share on its host (default: the only share)."`
 	DryRun bool   `help:"Show the plan, and change nothing."`
 }
 
 // Help returns the details for --help.
 func (*restoreCmd) Help() string {
-	return `The data are first copied to new disks, while the VMs keep running. The VMs are then stopped, get these disks and the specs of their backups, and start again. The replaced data stay as orphaned disks.
+	return `The data are first copied to new disks, while the VMs keep running. The VMs are then stopped, get these disks and the specs of their backups, and start again. The replaced data stay as orphaned disks. A share that the VM still has is replaced in the same way, and its present directory stays beside it.
 
 Examples:
   blixard backup restore db --at yesterday
   blixard backup restore volume/uploads --name old-uploads    # for single files, with 'blixard run -v'
-  blixard backup restore db/data --name old-data              # the same for the disk data of the VM db`
+  blixard backup restore db/data --name old-data              # the same for the disk data of the VM db
+  blixard backup restore db --share ./data --to old-data      # the files of a share`
 }
 
 func (c *restoreCmd) Run(cli *cmdclient.Client) error {
@@ -80,6 +84,12 @@ func (c *restoreCmd) Run(cli *cmdclient.Client) error {
 	if err := cli.Require(access.Administer); err != nil {
 		return err
 	}
+	if c.To != "" {
+		return c.restoreShare(cli, req)
+	}
+	if c.Share != "" {
+		return failure.Usagef("--share requires --to")
+	}
 	req.NewName = c.Name
 
 	if c.DryRun {
@@ -88,7 +98,7 @@ func (c *restoreCmd) Run(cli *cmdclient.Client) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(cli.Err, "This is only the plan. Nothing was changed.")
+		fmt.Fprintln(cli.Err, dryRunNote)
 		return printData(cli, plan)
 	}
 
@@ -101,6 +111,8 @@ func (c *restoreCmd) Run(cli *cmdclient.Client) error {
 	}
 	return restore(cli, req, func() (*blixardv1.RestorePlan, error) { return callRestore(cli, req, showPlan) })
 }
+
+const dryRunNote = "This is only the plan. Nothing was changed."
 
 // A planPrinter shows the plan of a restore, before its progress.
 type planPrinter func(*cmdclient.Client, *blixardv1.RestorePlan) error
@@ -251,12 +263,20 @@ func planTable(plan *blixardv1.RestorePlan) output.Table {
 		if item.Replaces {
 			result = "replaced"
 		} else if item.Name != item.OriginalName {
-			result = "created as " + item.Name
+			result = "created as " + output.OneLine(item.Name)
+		}
+
+		name := output.OneLine(item.OriginalName)
+		if item.Kind == blixardv1.RestoreKind_RESTORE_KIND_SHARE {
+			name += " (" + output.Bytes(item.SizeBytes) + ")"
+			if item.Node == "" && item.Name == item.OriginalName {
+				result = "read"
+			}
 		}
 
 		table.AddRow(item.Name,
 			output.KebabCase(item.Kind.String(), restoreKindPrefix),
-			item.OriginalName,
+			name,
 			fmt.Sprintf("%.8s", item.BackupId),
 			output.Date(item.BackupTime),
 			output.Age(item.BackupTime),
@@ -273,6 +293,9 @@ func planTable(plan *blixardv1.RestorePlan) output.Table {
 	}
 	for _, note := range plan.GetNotes() {
 		table.Notes = append(table.Notes, output.OneLine(note))
+	}
+	for _, omission := range plan.GetOmissions() {
+		table.Notes = append(table.Notes, "Warning: "+output.OneLine(omission.Message)+".")
 	}
 	return table
 }
@@ -303,13 +326,15 @@ func explainInterruption(cli *cmdclient.Client, plan *blixardv1.RestorePlan, err
 	return interrupted
 }
 
+const privilegesAdvice = "a restore never creates devices, nor privileged programs in a share, because they would give a guest access to its host"
+
 // finishRestore reports a complete restore, and waits for the VMs that it has started.
 func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 	started := slices.Clone(plan.GetRestartedVms())
 	var stopped []string
 	hasOrphans := false
 	for _, item := range plan.GetItems() {
-		hasOrphans = hasOrphans || (item.Replaces && item.Node != "")
+		hasOrphans = hasOrphans || (item.Replaces && item.Node != "" && item.KeptPath == "")
 		switch {
 		case item.Kind != blixardv1.RestoreKind_RESTORE_KIND_VM:
 		case !item.Starts:
@@ -321,9 +346,14 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 
 	omissions := cli.NewOmissions()
 	omissions.AddList(plan.GetLeftOut())
-	incomplete := omissions.Err("a restore never creates devices, because they would give a guest access to its host")
+	incomplete := cmp.Or(checkNothingOmitted("the restore is incomplete", plan), omissions.Err(privilegesAdvice))
 
 	fmt.Fprintln(cli.Err, "Restored.")
+	for _, item := range plan.GetItems() {
+		if item.KeptPath != "" {
+			fmt.Fprintf(cli.Err, "The earlier files of the share are kept in %s on %s.\n", output.OneLine(item.KeptPath), item.Node)
+		}
+	}
 	if hasOrphans {
 		fmt.Fprintln(cli.Err, "The data from before the restore are kept too: 'blixard disk list --orphaned' shows them.")
 	}

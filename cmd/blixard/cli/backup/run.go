@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
@@ -22,7 +23,8 @@ func (c *createCmd) Run(cli *cmdclient.Client) error {
 		return err
 	}
 
-	if err := awaitBackups(cli, status); err != nil {
+	subjects, err := awaitBackups(cli, status)
+	if err != nil {
 		return err
 	}
 	if cli.Flags.Wait {
@@ -30,25 +32,27 @@ func (c *createCmd) Run(cli *cmdclient.Client) error {
 			return err
 		}
 	}
-	if len(c.Names) > 0 { // the cluster has refused a name that it would skip
-		return checkCovered(newRequest(status).subjectsIn(status))
-	}
-	return checkNoneSkipped(status)
-}
-
-// checkCovered returns an error if the backup of a subject that the user has named lacks some of its data.
-func checkCovered(subjects []*blixardv1.BackupSubject) error {
-	for _, subject := range subjects {
-		if len(subject.UncoveredPaths) > 0 {
-			return &failure.Failure{
-				Code: failure.ExitPartial,
-				What: "the backup of " + subject.Name + " is incomplete",
-				Why:  "no backup contains " + output.OneLine(strings.Join(subject.UncoveredPaths, ", ")),
-				Next: "blixard vm explain " + subject.Name,
-			}
+	if len(c.Names) == 0 { // the cluster has refused a name that it would skip
+		if err := checkNoneSkipped(status); err != nil {
+			return err
 		}
 	}
-	return nil
+	return checkComplete(subjects)
+}
+
+// checkComplete returns an error with the first cause, if the newest backup of any subject lacks data that its VM writes.
+func checkComplete(subjects []*blixardv1.BackupSubject) error {
+	incomplete := slices.DeleteFunc(slices.Clone(subjects), func(subject *blixardv1.BackupSubject) bool { return !subject.Saved.GetIncomplete() })
+	if len(incomplete) == 0 {
+		return nil
+	}
+
+	first := incomplete[0]
+	what := "the backup of " + first.Name + " is incomplete"
+	if len(incomplete) > 1 {
+		what += fmt.Sprintf(", and so are %d more", len(incomplete)-1)
+	}
+	return &failure.Failure{Code: failure.ExitPartial, What: what, Why: output.OneLine(first.Saved.Message), Next: output.OneLine(first.Saved.Advice)}
 }
 
 func startBackups(cli *cmdclient.Client, req *blixardv1.StartBackupsRequest) (status *blixardv1.BackupStatus, err error) {
@@ -75,29 +79,24 @@ func checkNoneSkipped(status *blixardv1.BackupStatus) error {
 	return nil
 }
 
-// awaitBackups waits for the backups that a change has requested, and prints their results. answer is that of the change.
-func awaitBackups(cli *cmdclient.Client, answer *blixardv1.BackupStatus) error {
+// awaitBackups waits for the backups that a change has requested, and prints and returns their results. answer is that of the
+// change. With --no-wait, there are no results.
+func awaitBackups(cli *cmdclient.Client, answer *blixardv1.BackupStatus) ([]*blixardv1.BackupSubject, error) {
 	request := newRequest(answer)
 	if !cli.Flags.Wait {
-		return cli.Print(answer, subjectTable(request.subjectsIn(answer)))
+		return nil, cli.Print(answer, subjectTable(request.subjectsIn(answer)))
 	}
 
 	status, err := request.await(cli)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	subjects := request.subjectsIn(status)
 	if err := cli.Print(status, subjectTable(subjects)); err != nil {
-		return err
+		return nil, err
 	}
-	for _, subject := range subjects {
-		if paths := strings.Join(subject.UncoveredPaths, ", "); paths != "" {
-			fmt.Fprintf(cli.Err, "Warning: the backup of %s lacks its data in %s; 'blixard vm explain %[1]s' shows how to change that.\n",
-				subject.Name, output.OneLine(paths))
-		}
-	}
-	return explainFailures(subjects)
+	return subjects, explainFailures(subjects)
 }
 
 // request is the backups that a command waits for.

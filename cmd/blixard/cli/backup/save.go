@@ -1,9 +1,11 @@
 package backup
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -52,7 +54,7 @@ func saveSubjects(cli *cmdclient.Client, w io.Writer, kind blixardv1.BackupKind,
 		return nil, err
 	}
 	subjects := wanted.subjectsIn(status)
-	if err := explainFailures(subjects); err != nil {
+	if err := cmp.Or(explainFailures(subjects), checkComplete(subjects)); err != nil {
 		return nil, err
 	}
 
@@ -65,6 +67,9 @@ func saveSubjects(cli *cmdclient.Client, w io.Writer, kind blixardv1.BackupKind,
 		saved := subjects[i].Saved
 		ids[name] = saved.BackupId
 		fmt.Fprintf(w, "Saved %s in the backup %.8s.\n", nameOf(subjects[i]), saved.BackupId)
+		if paths := subjects[i].UncoveredPaths; len(paths) > 0 {
+			fmt.Fprintf(cli.Err, "Warning: the backup of %s leaves out %s.\n", name, output.OneLine(strings.Join(paths, ", ")))
+		}
 		if saved.Message != "" {
 			fmt.Fprintln(cli.Err, "Warning:", output.OneLine(saved.Message))
 		}

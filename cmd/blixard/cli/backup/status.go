@@ -3,6 +3,7 @@ package backup
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
@@ -84,7 +85,7 @@ func describeSettings(status *blixardv1.BackupStatus) string {
 	if status.RefusesDeletions {
 		kept = "It keeps all backups, because the repository refuses deletions."
 	}
-	return fmt.Sprintf("%s (%s), Blixard backs up all volumes and the cluster's configuration. %s\n%s", when, settings.TimeZone, kept, place)
+	return fmt.Sprintf("%s (%s), Blixard backs up all volumes, writable shares and the cluster's configuration. %s\n%s", when, settings.TimeZone, kept, place)
 }
 
 // printGaps prints what a user might wrongly rely on.
@@ -118,7 +119,7 @@ func subjectTable(subjects []*blixardv1.BackupSubject) output.Table {
 		}
 		table.AddRow(nameOf(subject),
 			kindName(subject.Kind), subject.Name, stateOf(subject), id, age, next,
-			read, added, subject.Schedule, strings.Join(subject.Volumes, ","))
+			read, added, subject.Schedule, output.OneLine(strings.Join(slices.Concat(subject.Volumes, subject.Shares), ",")))
 
 		if warning := subject.Saved.GetMessage(); warning != "" {
 			table.Notes = append(table.Notes, nameOf(subject)+": "+output.OneLine(warning))
@@ -139,6 +140,8 @@ func stateOf(subject *blixardv1.BackupSubject) string {
 		return "not scheduled"
 	case subject.Saved == nil:
 		return "no backup yet"
+	case subject.Saved.Incomplete:
+		return "incomplete"
 	}
 	return "saved"
 }

@@ -70,7 +70,7 @@ func (c *verifyCmd) Run(cli *cmdclient.Client) error {
 			}
 			fmt.Fprintln(cli.Err, "The test VM for", output.OneLine(item.OriginalName), result+".")
 		}
-		return printData(cli, plan)
+		return cmp.Or(printData(cli, plan), checkNothingOmitted("the backup is incomplete", plan))
 	})
 }
 
@@ -122,8 +122,8 @@ func verifyVM(cli *cmdclient.Client, item *blixardv1.RestoreItem) (result string
 func adviceAfterFailure(cli *cmdclient.Client, item *blixardv1.RestoreItem) string {
 	original, _ := cli.GetVM(item.OriginalName) // it may have been deleted
 	if shares := original.GetEffectiveSpec().GetShares(); len(shares) > 0 {
-		return fmt.Sprintf("no backup has the share %s; if %s needs those files, keep them in a volume or in a read-only upload",
-			output.OneLine(shares[0].Source), item.OriginalName)
+		return fmt.Sprintf("a test VM does not get the share %s; if %s needs those files, inspect them with 'blixard backup restore vm/%[2]s --at %.8s --to DIRECTORY'",
+			output.OneLine(shares[0].Source), item.OriginalName, item.BackupId)
 	}
 	return fmt.Sprintf("look into it with 'blixard backup restore vm/%s --at %.8s --name NAME', or try another backup with --at",
 		item.OriginalName, item.BackupId)

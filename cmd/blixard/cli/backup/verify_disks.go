@@ -39,6 +39,9 @@ func verifyDisks(cli *cmdclient.Client, plan *blixardv1.RestorePlan, session uin
 
 func listDisks(cli *cmdclient.Client, plan *blixardv1.RestorePlan) (disks []savedDisk, _ error) {
 	for _, item := range plan.GetItems() {
+		if item.Kind == blixardv1.RestoreKind_RESTORE_KIND_SHARE {
+			continue
+		}
 		if item.Kind == blixardv1.RestoreKind_RESTORE_KIND_VOLUME {
 			disks = append(disks, savedDisk{name: item.Name, originalName: item.OriginalName, backupID: item.BackupId})
 			continue

@@ -85,8 +85,8 @@ func (cli *Client) WarnWithoutFailover(copyCount uint32) {
 func (cli *Client) WarnOfTies(vm *blixardv1.VM, isNew bool) {
 	spec := vm.GetEffectiveSpec()
 	if vmspec.HasBackupSchedule(spec) {
-		for _, use := range vmspec.WrittenPaths(spec) {
-			fmt.Fprintf(cli.Err, "Warning: the backups of %s don't contain %s.\n", vm.Name, output.OneLine(use.Path))
+		for _, image := range vmspec.BackupPathsOf(spec, nil, nil).Images {
+			fmt.Fprintf(cli.Err, "Warning: the backups of %s don't contain %s.\n", vm.Name, output.OneLine(image))
 		}
 	}
 

@@ -2,15 +2,20 @@ package deploy
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backup"
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/backup/calendar"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // listTimeout limits the reading of the repository, because the error of a deploy waits for it.
@@ -25,6 +30,52 @@ func checkBackupsEnabled(cli *cmdclient.Client) error {
 		Code: failure.ExitConflict,
 		What: "--backup requires backups, which are not enabled; nothing was changed",
 		Next: "run 'blixard backup enable TARGET', or leave out --backup",
+	}
+}
+
+// describeShares returns a note with the size of each share that backups will contain. It measures only once, because a
+// plan that has changed is printed again.
+func (d *deployment) describeShares(plan *rollout.Plan) []string {
+	if d.shareNotes != nil {
+		return d.shareNotes
+	}
+	d.shareNotes = []string{}
+
+	specs := map[string]*blixardv1.VMSpec{}
+	before := map[string]*blixardv1.VMSpec{}
+	for _, c := range plan.Changes() {
+		isSaved := !c.IsContainer() && !c.Deletes() && c.Spec.GetBackup() != calendar.Off
+		if isSaved && len(vmspec.BackupPathsOf(c.Spec, nil, nil).Shares) > 0 {
+			specs[c.Name] = c.Spec
+			before[c.Name] = c.Before.GetSpec()
+		}
+	}
+	if len(specs) == 0 || checkBackupsEnabled(d.cli) != nil {
+		return nil
+	}
+
+	for _, share := range backup.MeasureShares(d.cli, specs) {
+		if !vmspec.BackupPathsOf(before[share.Vm], nil, nil).Saves(share.Path) {
+			measureNewShare(d.cli, specs[share.Vm], share)
+		}
+		d.shareNotes = append(d.shareNotes, backup.DescribeShare(share))
+	}
+	return d.shareNotes
+}
+
+// measureNewShare measures a live share that its VM doesn't have yet. The host reads it only after the deploy has granted
+// it, but such a share is on this machine.
+func measureNewShare(cli *cmdclient.Client, spec *blixardv1.VMSpec, share *blixardv1.MeasuredShare) {
+	isLive := func(use bootspec.PathUse) bool { return use.Path == share.Path && use.Kind == bootspec.LivePath }
+	if !slices.ContainsFunc(vmspec.WrittenPaths(spec), isLive) {
+		return
+	}
+
+	share.Problem = ""
+	if usage, err := draft.MeasureDirectory(cli.Terminal, share.Path); err == nil {
+		share.SizeBytes = &usage.Bytes
+	} else if info, err := os.Stat(share.Path); err == nil && info.Mode().IsRegular() {
+		share.SizeBytes = new(uint64(info.Size()))
 	}
 }
 

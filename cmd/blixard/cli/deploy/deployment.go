@@ -22,6 +22,8 @@ type deployment struct {
 	src     *source
 	options rollout.Options
 	confirm confirmer
+	// shareNotes is nil until describeShares has measured the shares.
+	shareNotes []string
 }
 
 func (c *Cmd) newDeployment(cli *cmdclient.Client, src *source, up UpOptions) *deployment {
@@ -167,6 +169,9 @@ func (d *deployment) describe(plan *rollout.Plan) proposal {
 		description.Paths = files.Paths
 		description.Notes = append(description.Notes, files.Notes...)
 		description.Warnings = append(description.Warnings, files.Warnings...)
+	}
+	if description.Changes || d.DryRun {
+		description.Notes = append(description.Notes, d.describeShares(plan)...)
 	}
 	if unsent := d.src.edits.Err(); unsent != nil {
 		description.Notes = append(description.Notes, "No deploy sends this: "+unsent.What+".")

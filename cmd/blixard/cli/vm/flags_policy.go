@@ -2,6 +2,7 @@ package vm
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,6 +24,8 @@ type PolicyFlags struct {
 	Require     map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Priority    *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
 	Backup      *string           `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
+
+	BackupExclude []string `sep:"none" placeholder:"PATH" help:"Mount point or source of a share that backups leave out. Repeatable. An update replaces the list, and '' empties it."`
 }
 
 // stopTimeout is a duration. As in Docker, a number without a unit counts seconds.
@@ -53,6 +56,9 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 
 	if err := draft.BackupFlag(&spec.Backup, f.Backup); err != nil {
 		return err
+	}
+	if len(f.BackupExclude) > 0 {
+		spec.BackupExclude = slices.DeleteFunc(slices.Clone(f.BackupExclude), func(path string) bool { return path == "" })
 	}
 	if err := f.applyRestart(spec); err != nil {
 		return err

@@ -30,7 +30,9 @@ type CaptureDisksRequest struct {
 	// The spec generation that the backup of a VM has, or 0. The capture fails if the VM has started a later one by now.
 	SpecGeneration uint32 `protobuf:"varint,3,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	// The uid of that VM.
-	VmUid         string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	// The archives of directory volumes keep hard links. Those of shares always do.
+	HardLinks     bool `protobuf:"varint,5,opt,name=hard_links,json=hardLinks,proto3" json:"hard_links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -93,11 +95,20 @@ func (x *CaptureDisksRequest) GetVmUid() string {
 	return ""
 }
 
+func (x *CaptureDisksRequest) GetHardLinks() bool {
+	if x != nil {
+		return x.HardLinks
+	}
+	return false
+}
+
 type CaptureVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// CapturedVolume.token from the parent, which is the newest complete backup of the volume; or empty.
-	ParentToken   string `protobuf:"bytes,2,opt,name=parent_token,json=parentToken,proto3" json:"parent_token,omitempty"`
+	ParentToken string `protobuf:"bytes,2,opt,name=parent_token,json=parentToken,proto3" json:"parent_token,omitempty"`
+	// If this is set, the content is the archive of a share of the VM, and uid only names it in the response.
+	Share         *HostShare `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,6 +157,76 @@ func (x *CaptureVolume) GetParentToken() string {
 	return ""
 }
 
+func (x *CaptureVolume) GetShare() *HostShare {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+// HostShare is a path of a host that a guest may write. The host uses it only with the rights of that guest.
+type HostShare struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Path  string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// As in blixard.v1.Share.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// The store path of the VM's Nix runner, which shows who serves the share; empty: the VM has none.
+	Runner        string `protobuf:"bytes,3,opt,name=runner,proto3" json:"runner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostShare) Reset() {
+	*x = HostShare{}
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostShare) ProtoMessage() {}
+
+func (x *HostShare) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostShare.ProtoReflect.Descriptor instead.
+func (*HostShare) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HostShare) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *HostShare) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *HostShare) GetRunner() string {
+	if x != nil {
+		return x.Runner
+	}
+	return ""
+}
+
 // CaptureDisksResponse is first the moment. Then each volume follows with its pieces, in the order of the request.
 // A message without a part is a heartbeat.
 type CaptureDisksResponse struct {
@@ -163,7 +244,7 @@ type CaptureDisksResponse struct {
 
 func (x *CaptureDisksResponse) Reset() {
 	*x = CaptureDisksResponse{}
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[2]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -175,7 +256,7 @@ func (x *CaptureDisksResponse) String() string {
 func (*CaptureDisksResponse) ProtoMessage() {}
 
 func (x *CaptureDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[2]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -188,7 +269,7 @@ func (x *CaptureDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CaptureDisksResponse.ProtoReflect.Descriptor instead.
 func (*CaptureDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{2}
+	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CaptureDisksResponse) GetPart() isCaptureDisksResponse_Part {
@@ -278,7 +359,7 @@ type CaptureMoment struct {
 
 func (x *CaptureMoment) Reset() {
 	*x = CaptureMoment{}
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -290,7 +371,7 @@ func (x *CaptureMoment) String() string {
 func (*CaptureMoment) ProtoMessage() {}
 
 func (x *CaptureMoment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[3]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -303,7 +384,7 @@ func (x *CaptureMoment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CaptureMoment.ProtoReflect.Descriptor instead.
 func (*CaptureMoment) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{3}
+	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CaptureMoment) GetWhyNotFrozen() string {
@@ -341,14 +422,18 @@ type CapturedVolume struct {
 	Tracked bool `protobuf:"varint,4,opt,name=tracked,proto3" json:"tracked,omitempty"`
 	// The pieces that may differ from the parent, if tracked is set. Piece i is bit i % 8 of byte i / 8, where bit 0 is the
 	// lowest. Missing bytes are 0.
-	Changed       []byte `protobuf:"bytes,5,opt,name=changed,proto3" json:"changed,omitempty"`
+	Changed []byte `protobuf:"bytes,5,opt,name=changed,proto3" json:"changed,omitempty"`
+	// Only for a share: why the host has no content for it. bytes is 0 then.
+	WhySkipped string `protobuf:"bytes,6,opt,name=why_skipped,json=whySkipped,proto3" json:"why_skipped,omitempty"`
+	// Only for a share: another program has changed it while the guest was paused, so the content is not that of one moment.
+	IsTorn        bool `protobuf:"varint,7,opt,name=is_torn,json=isTorn,proto3" json:"is_torn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CapturedVolume) Reset() {
 	*x = CapturedVolume{}
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +445,7 @@ func (x *CapturedVolume) String() string {
 func (*CapturedVolume) ProtoMessage() {}
 
 func (x *CapturedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[4]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +458,7 @@ func (x *CapturedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapturedVolume.ProtoReflect.Descriptor instead.
 func (*CapturedVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{4}
+	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CapturedVolume) GetUid() string {
@@ -411,6 +496,20 @@ func (x *CapturedVolume) GetChanged() []byte {
 	return nil
 }
 
+func (x *CapturedVolume) GetWhySkipped() string {
+	if x != nil {
+		return x.WhySkipped
+	}
+	return ""
+}
+
+func (x *CapturedVolume) GetIsTorn() bool {
+	if x != nil {
+		return x.IsTorn
+	}
+	return false
+}
+
 // CapturedPiece is a whole piece that is not all zeros. Indexes ascend.
 type CapturedPiece struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -422,7 +521,7 @@ type CapturedPiece struct {
 
 func (x *CapturedPiece) Reset() {
 	*x = CapturedPiece{}
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -434,7 +533,7 @@ func (x *CapturedPiece) String() string {
 func (*CapturedPiece) ProtoMessage() {}
 
 func (x *CapturedPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -447,7 +546,7 @@ func (x *CapturedPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapturedPiece.ProtoReflect.Descriptor instead.
 func (*CapturedPiece) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{5}
+	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CapturedPiece) GetIndex() uint64 {
@@ -475,7 +574,7 @@ type CaptureEnd struct {
 
 func (x *CaptureEnd) Reset() {
 	*x = CaptureEnd{}
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -487,7 +586,7 @@ func (x *CaptureEnd) String() string {
 func (*CaptureEnd) ProtoMessage() {}
 
 func (x *CaptureEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_capture_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_capture_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -500,7 +599,7 @@ func (x *CaptureEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CaptureEnd.ProtoReflect.Descriptor instead.
 func (*CaptureEnd) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{6}
+	return file_blixard_host_v1_capture_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CaptureEnd) GetReadBytes() uint64 {
@@ -514,15 +613,22 @@ var File_blixard_host_v1_capture_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_capture_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/host/v1/capture.proto\x12\x0fblixard.host.v1\"\xaa\x01\n" +
+	"\x1dblixard/host/v1/capture.proto\x12\x0fblixard.host.v1\"\xc9\x01\n" +
 	"\x13CaptureDisksRequest\x128\n" +
 	"\avolumes\x18\x01 \x03(\v2\x1e.blixard.host.v1.CaptureVolumeR\avolumes\x12\x19\n" +
 	"\bread_all\x18\x02 \x01(\bR\areadAll\x12'\n" +
 	"\x0fspec_generation\x18\x03 \x01(\rR\x0especGeneration\x12\x15\n" +
-	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\"D\n" +
+	"\x06vm_uid\x18\x04 \x01(\tR\x05vmUid\x12\x1d\n" +
+	"\n" +
+	"hard_links\x18\x05 \x01(\bR\thardLinks\"v\n" +
 	"\rCaptureVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12!\n" +
-	"\fparent_token\x18\x02 \x01(\tR\vparentToken\"\xfc\x01\n" +
+	"\fparent_token\x18\x02 \x01(\tR\vparentToken\x120\n" +
+	"\x05share\x18\x03 \x01(\v2\x1a.blixard.host.v1.HostShareR\x05share\"K\n" +
+	"\tHostShare\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
+	"\x06runner\x18\x03 \x01(\tR\x06runner\"\xfc\x01\n" +
 	"\x14CaptureDisksResponse\x128\n" +
 	"\x06moment\x18\x01 \x01(\v2\x1e.blixard.host.v1.CaptureMomentH\x00R\x06moment\x129\n" +
 	"\x06volume\x18\x02 \x01(\v2\x1f.blixard.host.v1.CapturedVolumeH\x00R\x06volume\x126\n" +
@@ -532,13 +638,16 @@ const file_blixard_host_v1_capture_proto_rawDesc = "" +
 	"\rCaptureMoment\x12$\n" +
 	"\x0ewhy_not_frozen\x18\x01 \x01(\tR\fwhyNotFrozen\x12\x1b\n" +
 	"\tpaused_ms\x18\x02 \x01(\rR\bpausedMs\x12$\n" +
-	"\x0ewhy_long_pause\x18\x03 \x01(\tR\fwhyLongPause\"\x82\x01\n" +
+	"\x0ewhy_long_pause\x18\x03 \x01(\tR\fwhyLongPause\"\xbc\x01\n" +
 	"\x0eCapturedVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12\x18\n" +
 	"\atracked\x18\x04 \x01(\bR\atracked\x12\x18\n" +
-	"\achanged\x18\x05 \x01(\fR\achanged\"9\n" +
+	"\achanged\x18\x05 \x01(\fR\achanged\x12\x1f\n" +
+	"\vwhy_skipped\x18\x06 \x01(\tR\n" +
+	"whySkipped\x12\x17\n" +
+	"\ais_torn\x18\a \x01(\bR\x06isTorn\"9\n" +
 	"\rCapturedPiece\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"+\n" +
@@ -559,27 +668,29 @@ func file_blixard_host_v1_capture_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_capture_proto_rawDescData
 }
 
-var file_blixard_host_v1_capture_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_blixard_host_v1_capture_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_blixard_host_v1_capture_proto_goTypes = []any{
 	(*CaptureDisksRequest)(nil),  // 0: blixard.host.v1.CaptureDisksRequest
 	(*CaptureVolume)(nil),        // 1: blixard.host.v1.CaptureVolume
-	(*CaptureDisksResponse)(nil), // 2: blixard.host.v1.CaptureDisksResponse
-	(*CaptureMoment)(nil),        // 3: blixard.host.v1.CaptureMoment
-	(*CapturedVolume)(nil),       // 4: blixard.host.v1.CapturedVolume
-	(*CapturedPiece)(nil),        // 5: blixard.host.v1.CapturedPiece
-	(*CaptureEnd)(nil),           // 6: blixard.host.v1.CaptureEnd
+	(*HostShare)(nil),            // 2: blixard.host.v1.HostShare
+	(*CaptureDisksResponse)(nil), // 3: blixard.host.v1.CaptureDisksResponse
+	(*CaptureMoment)(nil),        // 4: blixard.host.v1.CaptureMoment
+	(*CapturedVolume)(nil),       // 5: blixard.host.v1.CapturedVolume
+	(*CapturedPiece)(nil),        // 6: blixard.host.v1.CapturedPiece
+	(*CaptureEnd)(nil),           // 7: blixard.host.v1.CaptureEnd
 }
 var file_blixard_host_v1_capture_proto_depIdxs = []int32{
 	1, // 0: blixard.host.v1.CaptureDisksRequest.volumes:type_name -> blixard.host.v1.CaptureVolume
-	3, // 1: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.host.v1.CaptureMoment
-	4, // 2: blixard.host.v1.CaptureDisksResponse.volume:type_name -> blixard.host.v1.CapturedVolume
-	5, // 3: blixard.host.v1.CaptureDisksResponse.piece:type_name -> blixard.host.v1.CapturedPiece
-	6, // 4: blixard.host.v1.CaptureDisksResponse.end:type_name -> blixard.host.v1.CaptureEnd
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	2, // 1: blixard.host.v1.CaptureVolume.share:type_name -> blixard.host.v1.HostShare
+	4, // 2: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.host.v1.CaptureMoment
+	5, // 3: blixard.host.v1.CaptureDisksResponse.volume:type_name -> blixard.host.v1.CapturedVolume
+	6, // 4: blixard.host.v1.CaptureDisksResponse.piece:type_name -> blixard.host.v1.CapturedPiece
+	7, // 5: blixard.host.v1.CaptureDisksResponse.end:type_name -> blixard.host.v1.CaptureEnd
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_capture_proto_init() }
@@ -587,7 +698,7 @@ func file_blixard_host_v1_capture_proto_init() {
 	if File_blixard_host_v1_capture_proto != nil {
 		return
 	}
-	file_blixard_host_v1_capture_proto_msgTypes[2].OneofWrappers = []any{
+	file_blixard_host_v1_capture_proto_msgTypes[3].OneofWrappers = []any{
 		(*CaptureDisksResponse_Moment)(nil),
 		(*CaptureDisksResponse_Volume)(nil),
 		(*CaptureDisksResponse_Piece)(nil),
@@ -599,7 +710,7 @@ func file_blixard_host_v1_capture_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_capture_proto_rawDesc), len(file_blixard_host_v1_capture_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

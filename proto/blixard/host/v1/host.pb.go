@@ -830,6 +830,7 @@ type WriteDiskRequest struct {
 	//	*WriteDiskRequest_VolumeUid
 	//	*WriteDiskRequest_Data
 	//	*WriteDiskRequest_Commit
+	//	*WriteDiskRequest_Share
 	Part          isWriteDiskRequest_Part `protobuf_oneof:"part"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -899,6 +900,15 @@ func (x *WriteDiskRequest) GetCommit() bool {
 	return false
 }
 
+func (x *WriteDiskRequest) GetShare() *StagedShare {
+	if x != nil {
+		if x, ok := x.Part.(*WriteDiskRequest_Share); ok {
+			return x.Share
+		}
+	}
+	return nil
+}
+
 type isWriteDiskRequest_Part interface {
 	isWriteDiskRequest_Part()
 }
@@ -916,11 +926,18 @@ type WriteDiskRequest_Commit struct {
 	Commit bool `protobuf:"varint,3,opt,name=commit,proto3,oneof"`
 }
 
+type WriteDiskRequest_Share struct {
+	// In place of volume_uid. The data are the archive of the share.
+	Share *StagedShare `protobuf:"bytes,4,opt,name=share,proto3,oneof"`
+}
+
 func (*WriteDiskRequest_VolumeUid) isWriteDiskRequest_Part() {}
 
 func (*WriteDiskRequest_Data) isWriteDiskRequest_Part() {}
 
 func (*WriteDiskRequest_Commit) isWriteDiskRequest_Part() {}
+
+func (*WriteDiskRequest_Share) isWriteDiskRequest_Part() {}
 
 type WriteDiskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -967,6 +984,274 @@ func (x *WriteDiskResponse) GetLeftOut() []string {
 	return nil
 }
 
+// StagedShare is a new directory beside a share, with the data of a backup.
+type StagedShare struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Share *HostShare             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// The session of the restore.
+	Id            uint64 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StagedShare) Reset() {
+	*x = StagedShare{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StagedShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StagedShare) ProtoMessage() {}
+
+func (x *StagedShare) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StagedShare.ProtoReflect.Descriptor instead.
+func (*StagedShare) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *StagedShare) GetShare() *HostShare {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+func (x *StagedShare) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+type InspectShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Share *HostShare             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// Check the share for a restore. Otherwise it is measured for a backup.
+	ForRestore    bool `protobuf:"varint,2,opt,name=for_restore,json=forRestore,proto3" json:"for_restore,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectShareRequest) Reset() {
+	*x = InspectShareRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectShareRequest) ProtoMessage() {}
+
+func (x *InspectShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectShareRequest.ProtoReflect.Descriptor instead.
+func (*InspectShareRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *InspectShareRequest) GetShare() *HostShare {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+func (x *InspectShareRequest) GetForRestore() bool {
+	if x != nil {
+		return x.ForRestore
+	}
+	return false
+}
+
+type InspectShareResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why the share can't be saved or restored, for people; empty: it can.
+	Obstacle string `protobuf:"bytes,1,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	// For a backup: the space that its files use, or a lower bound if there is an obstacle.
+	Bytes uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// For a restore: the path without symbolic links.
+	ResolvedPath string `protobuf:"bytes,3,opt,name=resolved_path,json=resolvedPath,proto3" json:"resolved_path,omitempty"`
+	// Unset if the path is missing, or if no host was asked.
+	Exists        bool `protobuf:"varint,4,opt,name=exists,proto3" json:"exists,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectShareResponse) Reset() {
+	*x = InspectShareResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectShareResponse) ProtoMessage() {}
+
+func (x *InspectShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectShareResponse.ProtoReflect.Descriptor instead.
+func (*InspectShareResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *InspectShareResponse) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *InspectShareResponse) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *InspectShareResponse) GetResolvedPath() string {
+	if x != nil {
+		return x.ResolvedPath
+	}
+	return ""
+}
+
+func (x *InspectShareResponse) GetExists() bool {
+	if x != nil {
+		return x.Exists
+	}
+	return false
+}
+
+type FinishShareRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Staged *StagedShare           `protobuf:"bytes,1,opt,name=staged,proto3" json:"staged,omitempty"`
+	// The present data keep their path with this suffix. Empty: they stay in place, and the staged data are deleted.
+	KeptSuffix    string `protobuf:"bytes,2,opt,name=kept_suffix,json=keptSuffix,proto3" json:"kept_suffix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishShareRequest) Reset() {
+	*x = FinishShareRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishShareRequest) ProtoMessage() {}
+
+func (x *FinishShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishShareRequest.ProtoReflect.Descriptor instead.
+func (*FinishShareRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *FinishShareRequest) GetStaged() *StagedShare {
+	if x != nil {
+		return x.Staged
+	}
+	return nil
+}
+
+func (x *FinishShareRequest) GetKeptSuffix() string {
+	if x != nil {
+		return x.KeptSuffix
+	}
+	return ""
+}
+
+type FinishShareResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishShareResponse) Reset() {
+	*x = FinishShareResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishShareResponse) ProtoMessage() {}
+
+func (x *FinishShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishShareResponse.ProtoReflect.Descriptor instead.
+func (*FinishShareResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+}
+
 type MeasureFilesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -975,7 +1260,7 @@ type MeasureFilesRequest struct {
 
 func (x *MeasureFilesRequest) Reset() {
 	*x = MeasureFilesRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -987,7 +1272,7 @@ func (x *MeasureFilesRequest) String() string {
 func (*MeasureFilesRequest) ProtoMessage() {}
 
 func (x *MeasureFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +1285,7 @@ func (x *MeasureFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureFilesRequest.ProtoReflect.Descriptor instead.
 func (*MeasureFilesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 type MeasureFilesResponse struct {
@@ -1016,7 +1301,7 @@ type MeasureFilesResponse struct {
 
 func (x *MeasureFilesResponse) Reset() {
 	*x = MeasureFilesResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1313,7 @@ func (x *MeasureFilesResponse) String() string {
 func (*MeasureFilesResponse) ProtoMessage() {}
 
 func (x *MeasureFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1326,7 @@ func (x *MeasureFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureFilesResponse.ProtoReflect.Descriptor instead.
 func (*MeasureFilesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MeasureFilesResponse) GetDiskBytes() uint64 {
@@ -1088,7 +1373,7 @@ type MeasuredFile struct {
 
 func (x *MeasuredFile) Reset() {
 	*x = MeasuredFile{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1385,7 @@ func (x *MeasuredFile) String() string {
 func (*MeasuredFile) ProtoMessage() {}
 
 func (x *MeasuredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1398,7 @@ func (x *MeasuredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasuredFile.ProtoReflect.Descriptor instead.
 func (*MeasuredFile) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MeasuredFile) GetKind() v11.SpaceKind {
@@ -1152,7 +1437,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1164,7 +1449,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1177,7 +1462,7 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 type ListOrphanedDisksResponse struct {
@@ -1189,7 +1474,7 @@ type ListOrphanedDisksResponse struct {
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1486,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1499,7 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
@@ -1233,7 +1518,7 @@ type ReadOrphanedDiskRequest struct {
 
 func (x *ReadOrphanedDiskRequest) Reset() {
 	*x = ReadOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1530,7 @@ func (x *ReadOrphanedDiskRequest) String() string {
 func (*ReadOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *ReadOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1543,7 @@ func (x *ReadOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReadOrphanedDiskRequest) GetId() string {
@@ -1278,7 +1563,7 @@ type AdoptOrphanedDiskRequest struct {
 
 func (x *AdoptOrphanedDiskRequest) Reset() {
 	*x = AdoptOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1290,7 +1575,7 @@ func (x *AdoptOrphanedDiskRequest) String() string {
 func (*AdoptOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1303,7 +1588,7 @@ func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AdoptOrphanedDiskRequest) GetId() string {
@@ -1328,7 +1613,7 @@ type AdoptOrphanedDiskResponse struct {
 
 func (x *AdoptOrphanedDiskResponse) Reset() {
 	*x = AdoptOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1625,7 @@ func (x *AdoptOrphanedDiskResponse) String() string {
 func (*AdoptOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1638,7 @@ func (x *AdoptOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 type DeleteOrphanedDiskRequest struct {
@@ -1365,7 +1650,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1662,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1675,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -1408,7 +1693,7 @@ type DeleteOrphanedDiskResponse struct {
 
 func (x *DeleteOrphanedDiskResponse) Reset() {
 	*x = DeleteOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1420,7 +1705,7 @@ func (x *DeleteOrphanedDiskResponse) String() string {
 func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1433,7 +1718,7 @@ func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 type ForecastTrashRequest struct {
@@ -1446,7 +1731,7 @@ type ForecastTrashRequest struct {
 
 func (x *ForecastTrashRequest) Reset() {
 	*x = ForecastTrashRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1743,7 @@ func (x *ForecastTrashRequest) String() string {
 func (*ForecastTrashRequest) ProtoMessage() {}
 
 func (x *ForecastTrashRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1756,7 @@ func (x *ForecastTrashRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastTrashRequest.ProtoReflect.Descriptor instead.
 func (*ForecastTrashRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ForecastTrashRequest) GetVolumes() []*v1.DesiredVolume {
@@ -1491,7 +1776,7 @@ type ForecastTrashResponse struct {
 
 func (x *ForecastTrashResponse) Reset() {
 	*x = ForecastTrashResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1788,7 @@ func (x *ForecastTrashResponse) String() string {
 func (*ForecastTrashResponse) ProtoMessage() {}
 
 func (x *ForecastTrashResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1801,7 @@ func (x *ForecastTrashResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastTrashResponse.ProtoReflect.Descriptor instead.
 func (*ForecastTrashResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ForecastTrashResponse) GetPurgedUids() []string {
@@ -1537,7 +1822,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +1834,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +1847,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -1595,7 +1880,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1607,7 +1892,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1620,7 +1905,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -1644,7 +1929,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1941,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1954,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -1721,7 +2006,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +2018,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +2031,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 type ListClosureRequest struct {
@@ -1758,7 +2043,7 @@ type ListClosureRequest struct {
 
 func (x *ListClosureRequest) Reset() {
 	*x = ListClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1770,7 +2055,7 @@ func (x *ListClosureRequest) String() string {
 func (*ListClosureRequest) ProtoMessage() {}
 
 func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1783,7 +2068,7 @@ func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureRequest.ProtoReflect.Descriptor instead.
 func (*ListClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListClosureRequest) GetStorePath() string {
@@ -1803,7 +2088,7 @@ type ListClosureResponse struct {
 
 func (x *ListClosureResponse) Reset() {
 	*x = ListClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +2100,7 @@ func (x *ListClosureResponse) String() string {
 func (*ListClosureResponse) ProtoMessage() {}
 
 func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +2113,7 @@ func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureResponse.ProtoReflect.Descriptor instead.
 func (*ListClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListClosureResponse) GetPaths() []string {
@@ -1849,7 +2134,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +2146,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +2159,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -1900,7 +2185,7 @@ type FindMissingPathsRequest struct {
 
 func (x *FindMissingPathsRequest) Reset() {
 	*x = FindMissingPathsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2197,7 @@ func (x *FindMissingPathsRequest) String() string {
 func (*FindMissingPathsRequest) ProtoMessage() {}
 
 func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2210,7 @@ func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FindMissingPathsRequest) GetPaths() []string {
@@ -1944,7 +2229,7 @@ type FindMissingPathsResponse struct {
 
 func (x *FindMissingPathsResponse) Reset() {
 	*x = FindMissingPathsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2241,7 @@ func (x *FindMissingPathsResponse) String() string {
 func (*FindMissingPathsResponse) ProtoMessage() {}
 
 func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2254,7 @@ func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FindMissingPathsResponse) GetMissingPaths() []string {
@@ -1993,7 +2278,7 @@ type WriteClosureRequest struct {
 
 func (x *WriteClosureRequest) Reset() {
 	*x = WriteClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2290,7 @@ func (x *WriteClosureRequest) String() string {
 func (*WriteClosureRequest) ProtoMessage() {}
 
 func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2303,7 @@ func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureRequest.ProtoReflect.Descriptor instead.
 func (*WriteClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WriteClosureRequest) GetPart() isWriteClosureRequest_Part {
@@ -2070,7 +2355,7 @@ type WriteClosureResponse struct {
 
 func (x *WriteClosureResponse) Reset() {
 	*x = WriteClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2367,7 @@ func (x *WriteClosureResponse) String() string {
 func (*WriteClosureResponse) ProtoMessage() {}
 
 func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2380,7 @@ func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureResponse.ProtoReflect.Descriptor instead.
 func (*WriteClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
 }
 
 type EvaluateFlakeRequest struct {
@@ -2107,7 +2392,7 @@ type EvaluateFlakeRequest struct {
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2404,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2417,7 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *EvaluateFlakeRequest) GetRequest() *v11.EvaluateFlakeRequest {
@@ -2151,7 +2436,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2448,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2461,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -2195,7 +2480,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2492,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2505,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -2240,7 +2525,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2537,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2550,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -2285,7 +2570,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2582,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2595,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -2336,7 +2621,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2633,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2646,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -2381,7 +2666,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2678,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2691,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -2433,7 +2718,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2445,7 +2730,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2458,7 +2743,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -2477,7 +2762,7 @@ type ReadProfileRequest struct {
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2774,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2787,7 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
@@ -2524,7 +2809,7 @@ type ReadStatsHistoryRequest struct {
 
 func (x *ReadStatsHistoryRequest) Reset() {
 	*x = ReadStatsHistoryRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2821,7 @@ func (x *ReadStatsHistoryRequest) String() string {
 func (*ReadStatsHistoryRequest) ProtoMessage() {}
 
 func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2834,7 @@ func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReadStatsHistoryRequest) GetVmUid() string {
@@ -2575,7 +2860,7 @@ type ReadStatsHistoryResponse struct {
 
 func (x *ReadStatsHistoryResponse) Reset() {
 	*x = ReadStatsHistoryResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2872,7 @@ func (x *ReadStatsHistoryResponse) String() string {
 func (*ReadStatsHistoryResponse) ProtoMessage() {}
 
 func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2885,7 @@ func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
@@ -2622,7 +2907,7 @@ type ConfirmRevocationsRequest struct {
 
 func (x *ConfirmRevocationsRequest) Reset() {
 	*x = ConfirmRevocationsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2634,7 +2919,7 @@ func (x *ConfirmRevocationsRequest) String() string {
 func (*ConfirmRevocationsRequest) ProtoMessage() {}
 
 func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2647,7 +2932,7 @@ func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ConfirmRevocationsRequest) GetCaFingerprint() string {
@@ -2672,7 +2957,7 @@ type ConfirmRevocationsResponse struct {
 
 func (x *ConfirmRevocationsResponse) Reset() {
 	*x = ConfirmRevocationsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2969,7 @@ func (x *ConfirmRevocationsResponse) String() string {
 func (*ConfirmRevocationsResponse) ProtoMessage() {}
 
 func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2982,7 @@ func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{56}
 }
 
 type InspectImportRequest struct {
@@ -2715,7 +3000,7 @@ type InspectImportRequest struct {
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +3012,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +3025,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{52}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *InspectImportRequest) GetPath() string {
@@ -2780,7 +3065,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +3077,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +3090,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{53}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *InspectImportResponse) GetState() *v11.InspectImportResponse {
@@ -2879,15 +3164,33 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"volume_uid\x18\x01 \x01(\tR\tvolumeUid\"B\n" +
 	"\x10ReadDiskResponse\x12.\n" +
-	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\x87\x01\n" +
+	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\xbd\x01\n" +
 	"\x10WriteDiskRequest\x12\x1f\n" +
 	"\n" +
 	"volume_uid\x18\x01 \x01(\tH\x00R\tvolumeUid\x120\n" +
 	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04data\x12\x18\n" +
-	"\x06commit\x18\x03 \x01(\bH\x00R\x06commitB\x06\n" +
+	"\x06commit\x18\x03 \x01(\bH\x00R\x06commit\x124\n" +
+	"\x05share\x18\x04 \x01(\v2\x1c.blixard.host.v1.StagedShareH\x00R\x05shareB\x06\n" +
 	"\x04part\".\n" +
 	"\x11WriteDiskResponse\x12\x19\n" +
-	"\bleft_out\x18\x01 \x03(\tR\aleftOut\"\x15\n" +
+	"\bleft_out\x18\x01 \x03(\tR\aleftOut\"O\n" +
+	"\vStagedShare\x120\n" +
+	"\x05share\x18\x01 \x01(\v2\x1a.blixard.host.v1.HostShareR\x05share\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\"h\n" +
+	"\x13InspectShareRequest\x120\n" +
+	"\x05share\x18\x01 \x01(\v2\x1a.blixard.host.v1.HostShareR\x05share\x12\x1f\n" +
+	"\vfor_restore\x18\x02 \x01(\bR\n" +
+	"forRestore\"\x85\x01\n" +
+	"\x14InspectShareResponse\x12\x1a\n" +
+	"\bobstacle\x18\x01 \x01(\tR\bobstacle\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12#\n" +
+	"\rresolved_path\x18\x03 \x01(\tR\fresolvedPath\x12\x16\n" +
+	"\x06exists\x18\x04 \x01(\bR\x06exists\"k\n" +
+	"\x12FinishShareRequest\x124\n" +
+	"\x06staged\x18\x01 \x01(\v2\x1c.blixard.host.v1.StagedShareR\x06staged\x12\x1f\n" +
+	"\vkept_suffix\x18\x02 \x01(\tR\n" +
+	"keptSuffix\"\x15\n" +
+	"\x13FinishShareResponse\"\x15\n" +
 	"\x13MeasureFilesRequest\"\xa3\x01\n" +
 	"\x14MeasureFilesResponse\x12\x1d\n" +
 	"\n" +
@@ -2988,7 +3291,7 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\ttake_over\x18\x03 \x01(\tR\btakeOver\x12#\n" +
 	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\"P\n" +
 	"\x15InspectImportResponse\x127\n" +
-	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xc7\x15\n" +
+	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\x83\x17\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
@@ -2997,7 +3300,9 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\rReadCondition\x12%.blixard.host.v1.ReadConditionRequest\x1a&.blixard.host.v1.ReadConditionResponse\"\x03\x90\x02\x01\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
 	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
-	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12o\n" +
+	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12`\n" +
+	"\fInspectShare\x12$.blixard.host.v1.InspectShareRequest\x1a%.blixard.host.v1.InspectShareResponse\"\x03\x90\x02\x01\x12X\n" +
+	"\vFinishShare\x12#.blixard.host.v1.FinishShareRequest\x1a$.blixard.host.v1.FinishShareResponse\x12o\n" +
 	"\x11ListOrphanedDisks\x12).blixard.host.v1.ListOrphanedDisksRequest\x1a*.blixard.host.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12a\n" +
 	"\x10ReadOrphanedDisk\x12(.blixard.host.v1.ReadOrphanedDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12j\n" +
 	"\x11AdoptOrphanedDisk\x12).blixard.host.v1.AdoptOrphanedDiskRequest\x1a*.blixard.host.v1.AdoptOrphanedDiskResponse\x12m\n" +
@@ -3033,7 +3338,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -3051,150 +3356,164 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*ReadDiskResponse)(nil),           // 13: blixard.host.v1.ReadDiskResponse
 	(*WriteDiskRequest)(nil),           // 14: blixard.host.v1.WriteDiskRequest
 	(*WriteDiskResponse)(nil),          // 15: blixard.host.v1.WriteDiskResponse
-	(*MeasureFilesRequest)(nil),        // 16: blixard.host.v1.MeasureFilesRequest
-	(*MeasureFilesResponse)(nil),       // 17: blixard.host.v1.MeasureFilesResponse
-	(*MeasuredFile)(nil),               // 18: blixard.host.v1.MeasuredFile
-	(*ListOrphanedDisksRequest)(nil),   // 19: blixard.host.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil),  // 20: blixard.host.v1.ListOrphanedDisksResponse
-	(*ReadOrphanedDiskRequest)(nil),    // 21: blixard.host.v1.ReadOrphanedDiskRequest
-	(*AdoptOrphanedDiskRequest)(nil),   // 22: blixard.host.v1.AdoptOrphanedDiskRequest
-	(*AdoptOrphanedDiskResponse)(nil),  // 23: blixard.host.v1.AdoptOrphanedDiskResponse
-	(*DeleteOrphanedDiskRequest)(nil),  // 24: blixard.host.v1.DeleteOrphanedDiskRequest
-	(*DeleteOrphanedDiskResponse)(nil), // 25: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ForecastTrashRequest)(nil),       // 26: blixard.host.v1.ForecastTrashRequest
-	(*ForecastTrashResponse)(nil),      // 27: blixard.host.v1.ForecastTrashResponse
-	(*ReadMovingVolumeRequest)(nil),    // 28: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 29: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 30: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 31: blixard.host.v1.WriteArtifactResponse
-	(*ListClosureRequest)(nil),         // 32: blixard.host.v1.ListClosureRequest
-	(*ListClosureResponse)(nil),        // 33: blixard.host.v1.ListClosureResponse
-	(*ReadClosureRequest)(nil),         // 34: blixard.host.v1.ReadClosureRequest
-	(*FindMissingPathsRequest)(nil),    // 35: blixard.host.v1.FindMissingPathsRequest
-	(*FindMissingPathsResponse)(nil),   // 36: blixard.host.v1.FindMissingPathsResponse
-	(*WriteClosureRequest)(nil),        // 37: blixard.host.v1.WriteClosureRequest
-	(*WriteClosureResponse)(nil),       // 38: blixard.host.v1.WriteClosureResponse
-	(*EvaluateFlakeRequest)(nil),       // 39: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 40: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 41: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 42: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 43: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 44: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 45: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 46: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 47: blixard.host.v1.ReadProfileRequest
-	(*ReadStatsHistoryRequest)(nil),    // 48: blixard.host.v1.ReadStatsHistoryRequest
-	(*ReadStatsHistoryResponse)(nil),   // 49: blixard.host.v1.ReadStatsHistoryResponse
-	(*ConfirmRevocationsRequest)(nil),  // 50: blixard.host.v1.ConfirmRevocationsRequest
-	(*ConfirmRevocationsResponse)(nil), // 51: blixard.host.v1.ConfirmRevocationsResponse
-	(*InspectImportRequest)(nil),       // 52: blixard.host.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),      // 53: blixard.host.v1.InspectImportResponse
-	nil,                                // 54: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	nil,                                // 55: blixard.host.v1.ReadConditionResponse.VolumesEntry
-	(*v1.Incarnation)(nil),             // 56: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 57: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 58: blixard.log.v1.VolumeData
-	(v11.SpaceKind)(0),                 // 59: blixard.v1.SpaceKind
-	(*v1.OrphanedDisk)(nil),            // 60: blixard.log.v1.OrphanedDisk
-	(*v1.DesiredVolume)(nil),           // 61: blixard.log.v1.DesiredVolume
-	(*v11.ImageRef)(nil),               // 62: blixard.v1.ImageRef
-	(*v11.EvaluateFlakeRequest)(nil),   // 63: blixard.v1.EvaluateFlakeRequest
-	(*v11.EvaluateFlakeResponse)(nil),  // 64: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 65: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 66: blixard.v1.StatsHistory
-	(*v11.InspectImportResponse)(nil),  // 67: blixard.v1.InspectImportResponse
-	(*v11.DomainStatus)(nil),           // 68: blixard.v1.DomainStatus
-	(*v11.VolumeContent)(nil),          // 69: blixard.v1.VolumeContent
-	(*CaptureDisksRequest)(nil),        // 70: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 71: blixard.host.v1.CaptureDisksResponse
+	(*StagedShare)(nil),                // 16: blixard.host.v1.StagedShare
+	(*InspectShareRequest)(nil),        // 17: blixard.host.v1.InspectShareRequest
+	(*InspectShareResponse)(nil),       // 18: blixard.host.v1.InspectShareResponse
+	(*FinishShareRequest)(nil),         // 19: blixard.host.v1.FinishShareRequest
+	(*FinishShareResponse)(nil),        // 20: blixard.host.v1.FinishShareResponse
+	(*MeasureFilesRequest)(nil),        // 21: blixard.host.v1.MeasureFilesRequest
+	(*MeasureFilesResponse)(nil),       // 22: blixard.host.v1.MeasureFilesResponse
+	(*MeasuredFile)(nil),               // 23: blixard.host.v1.MeasuredFile
+	(*ListOrphanedDisksRequest)(nil),   // 24: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 25: blixard.host.v1.ListOrphanedDisksResponse
+	(*ReadOrphanedDiskRequest)(nil),    // 26: blixard.host.v1.ReadOrphanedDiskRequest
+	(*AdoptOrphanedDiskRequest)(nil),   // 27: blixard.host.v1.AdoptOrphanedDiskRequest
+	(*AdoptOrphanedDiskResponse)(nil),  // 28: blixard.host.v1.AdoptOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 29: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 30: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ForecastTrashRequest)(nil),       // 31: blixard.host.v1.ForecastTrashRequest
+	(*ForecastTrashResponse)(nil),      // 32: blixard.host.v1.ForecastTrashResponse
+	(*ReadMovingVolumeRequest)(nil),    // 33: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 34: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 35: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 36: blixard.host.v1.WriteArtifactResponse
+	(*ListClosureRequest)(nil),         // 37: blixard.host.v1.ListClosureRequest
+	(*ListClosureResponse)(nil),        // 38: blixard.host.v1.ListClosureResponse
+	(*ReadClosureRequest)(nil),         // 39: blixard.host.v1.ReadClosureRequest
+	(*FindMissingPathsRequest)(nil),    // 40: blixard.host.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil),   // 41: blixard.host.v1.FindMissingPathsResponse
+	(*WriteClosureRequest)(nil),        // 42: blixard.host.v1.WriteClosureRequest
+	(*WriteClosureResponse)(nil),       // 43: blixard.host.v1.WriteClosureResponse
+	(*EvaluateFlakeRequest)(nil),       // 44: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 45: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 46: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 47: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 48: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 49: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 50: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 51: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 52: blixard.host.v1.ReadProfileRequest
+	(*ReadStatsHistoryRequest)(nil),    // 53: blixard.host.v1.ReadStatsHistoryRequest
+	(*ReadStatsHistoryResponse)(nil),   // 54: blixard.host.v1.ReadStatsHistoryResponse
+	(*ConfirmRevocationsRequest)(nil),  // 55: blixard.host.v1.ConfirmRevocationsRequest
+	(*ConfirmRevocationsResponse)(nil), // 56: blixard.host.v1.ConfirmRevocationsResponse
+	(*InspectImportRequest)(nil),       // 57: blixard.host.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),      // 58: blixard.host.v1.InspectImportResponse
+	nil,                                // 59: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	nil,                                // 60: blixard.host.v1.ReadConditionResponse.VolumesEntry
+	(*v1.Incarnation)(nil),             // 61: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 62: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 63: blixard.log.v1.VolumeData
+	(*HostShare)(nil),                  // 64: blixard.host.v1.HostShare
+	(v11.SpaceKind)(0),                 // 65: blixard.v1.SpaceKind
+	(*v1.OrphanedDisk)(nil),            // 66: blixard.log.v1.OrphanedDisk
+	(*v1.DesiredVolume)(nil),           // 67: blixard.log.v1.DesiredVolume
+	(*v11.ImageRef)(nil),               // 68: blixard.v1.ImageRef
+	(*v11.EvaluateFlakeRequest)(nil),   // 69: blixard.v1.EvaluateFlakeRequest
+	(*v11.EvaluateFlakeResponse)(nil),  // 70: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 71: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 72: blixard.v1.StatsHistory
+	(*v11.InspectImportResponse)(nil),  // 73: blixard.v1.InspectImportResponse
+	(*v11.DomainStatus)(nil),           // 74: blixard.v1.DomainStatus
+	(*v11.VolumeContent)(nil),          // 75: blixard.v1.VolumeContent
+	(*CaptureDisksRequest)(nil),        // 76: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 77: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	56, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	61, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	56, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	57, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	54, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	55, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
-	57, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	58, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	58, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	18, // 10: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
-	59, // 11: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
-	60, // 12: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	61, // 13: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
-	62, // 14: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	63, // 15: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
-	64, // 16: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	65, // 17: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	57, // 18: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	66, // 19: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	67, // 20: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
-	68, // 21: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
-	69, // 22: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
-	1,  // 23: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	2,  // 24: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
-	5,  // 25: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
-	8,  // 26: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
-	10, // 27: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
-	12, // 28: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	70, // 29: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	14, // 30: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	19, // 31: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	21, // 32: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
-	22, // 33: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
-	24, // 34: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	26, // 35: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
-	16, // 36: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
-	52, // 37: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
-	28, // 38: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	29, // 39: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	30, // 40: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	32, // 41: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
-	34, // 42: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	35, // 43: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
-	37, // 44: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
-	39, // 45: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	41, // 46: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	43, // 47: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	45, // 48: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	50, // 49: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
-	47, // 50: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	48, // 51: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 52: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 53: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 54: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 55: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 56: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
-	13, // 57: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	71, // 58: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	15, // 59: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	20, // 60: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	13, // 61: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	23, // 62: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	25, // 63: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	27, // 64: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
-	17, // 65: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
-	53, // 66: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
-	0,  // 67: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 68: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	31, // 69: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	33, // 70: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
-	0,  // 71: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	36, // 72: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
-	38, // 73: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
-	40, // 74: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	42, // 75: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	44, // 76: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	46, // 77: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	51, // 78: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
-	0,  // 79: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	49, // 80: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	52, // [52:81] is the sub-list for method output_type
-	23, // [23:52] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	61, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	62, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	59, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	60, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
+	62, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	63, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	63, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	16, // 10: blixard.host.v1.WriteDiskRequest.share:type_name -> blixard.host.v1.StagedShare
+	64, // 11: blixard.host.v1.StagedShare.share:type_name -> blixard.host.v1.HostShare
+	64, // 12: blixard.host.v1.InspectShareRequest.share:type_name -> blixard.host.v1.HostShare
+	16, // 13: blixard.host.v1.FinishShareRequest.staged:type_name -> blixard.host.v1.StagedShare
+	23, // 14: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
+	65, // 15: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
+	66, // 16: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	67, // 17: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
+	68, // 18: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	69, // 19: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
+	70, // 20: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	71, // 21: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	62, // 22: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	72, // 23: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	73, // 24: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
+	74, // 25: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	75, // 26: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
+	1,  // 27: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 28: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
+	5,  // 29: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
+	8,  // 30: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
+	10, // 31: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
+	12, // 32: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	76, // 33: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	14, // 34: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	17, // 35: blixard.host.v1.HostService.InspectShare:input_type -> blixard.host.v1.InspectShareRequest
+	19, // 36: blixard.host.v1.HostService.FinishShare:input_type -> blixard.host.v1.FinishShareRequest
+	24, // 37: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	26, // 38: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
+	27, // 39: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
+	29, // 40: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	31, // 41: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
+	21, // 42: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
+	57, // 43: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
+	33, // 44: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	34, // 45: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	35, // 46: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	37, // 47: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
+	39, // 48: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	40, // 49: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
+	42, // 50: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
+	44, // 51: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	46, // 52: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	48, // 53: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	50, // 54: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	55, // 55: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	52, // 56: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	53, // 57: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 58: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 59: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 60: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 61: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 62: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
+	13, // 63: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	77, // 64: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	15, // 65: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	18, // 66: blixard.host.v1.HostService.InspectShare:output_type -> blixard.host.v1.InspectShareResponse
+	20, // 67: blixard.host.v1.HostService.FinishShare:output_type -> blixard.host.v1.FinishShareResponse
+	25, // 68: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	13, // 69: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	28, // 70: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	30, // 71: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	32, // 72: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
+	22, // 73: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
+	58, // 74: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
+	0,  // 75: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 76: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	36, // 77: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	38, // 78: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
+	0,  // 79: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	41, // 80: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
+	43, // 81: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
+	45, // 82: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	47, // 83: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	49, // 84: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	51, // 85: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	56, // 86: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 87: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	54, // 88: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	58, // [58:89] is the sub-list for method output_type
+	27, // [27:58] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -3207,12 +3526,13 @@ func file_blixard_host_v1_host_proto_init() {
 		(*WriteDiskRequest_VolumeUid)(nil),
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
+		(*WriteDiskRequest_Share)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[30].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[35].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[37].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[42].OneofWrappers = []any{
 		(*WriteClosureRequest_StorePath)(nil),
 		(*WriteClosureRequest_Data)(nil),
 	}
@@ -3222,7 +3542,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   56,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

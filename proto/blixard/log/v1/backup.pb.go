@@ -701,6 +701,7 @@ type BackupResult struct {
 	// The name of the server.
 	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
 	// Why the attempt has failed, and the next step, for people; empty: it has succeeded. Each is cut to 1024 bytes.
+	// A success with a next step is incomplete, and its warning begins with the data that it lacks.
 	Error  string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	Advice string `protobuf:"bytes,6,opt,name=advice,proto3" json:"advice,omitempty"`
 	// The id of the backup in the repository.

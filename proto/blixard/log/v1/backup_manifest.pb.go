@@ -231,7 +231,7 @@ type BackupSummary struct {
 	WhyNotFrozen string `protobuf:"bytes,17,opt,name=why_not_frozen,json=whyNotFrozen,proto3" json:"why_not_frozen,omitempty"`
 	PausedMs     uint32 `protobuf:"varint,18,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
 	WhyLongPause string `protobuf:"bytes,19,opt,name=why_long_pause,json=whyLongPause,proto3" json:"why_long_pause,omitempty"`
-	// The backup lacks an image, a system, a secret or a host key that the cluster could not provide.
+	// The backup lacks an image, a system, a secret or a host key that the cluster could not provide, or a path that its VM writes.
 	Incomplete bool `protobuf:"varint,20,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	// As BackupResult.missed_change.
 	MissedChange bool `protobuf:"varint,21,opt,name=missed_change,json=missedChange,proto3" json:"missed_change,omitempty"`
@@ -496,7 +496,8 @@ func (x *SavedSystem) GetSha256() []byte {
 	return nil
 }
 
-// SavedVolume is the content of one volume in a backup.
+// SavedVolume is the content of one volume in a backup. A share counts as a directory volume, whose name is its absolute
+// path: see backup.Share.
 type SavedVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in ClusterVolume.

@@ -51,6 +51,9 @@ const (
 	// BackupServiceGetBackupStatusProcedure is the fully-qualified name of the BackupService's
 	// GetBackupStatus RPC.
 	BackupServiceGetBackupStatusProcedure = "/blixard.v1.BackupService/GetBackupStatus"
+	// BackupServiceMeasureSharesProcedure is the fully-qualified name of the BackupService's
+	// MeasureShares RPC.
+	BackupServiceMeasureSharesProcedure = "/blixard.v1.BackupService/MeasureShares"
 	// BackupServiceListBackupsProcedure is the fully-qualified name of the BackupService's ListBackups
 	// RPC.
 	BackupServiceListBackupsProcedure = "/blixard.v1.BackupService/ListBackups"
@@ -79,6 +82,8 @@ type BackupServiceClient interface {
 	ResumePruning(context.Context, *v1.ResumePruningRequest) (*v1.BackupStatus, error)
 	// GetBackupStatus returns the newest result for each subject. It does not read the repository.
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
+	// MeasureShares has hosts measure the shares that backups contain. Only admins may call it.
+	MeasureShares(context.Context, *v1.MeasureSharesRequest) (*v1.MeasureSharesResponse, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
 	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
 	// DeleteBackups deletes backups whatever the retention is, and frees their space. It first waits for the backups that are
@@ -136,6 +141,13 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		measureShares: connect.NewClient[v1.MeasureSharesRequest, v1.MeasureSharesResponse](
+			httpClient,
+			baseURL+BackupServiceMeasureSharesProcedure,
+			connect.WithSchema(backupServiceMethods.ByName("MeasureShares")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		listBackups: connect.NewClient[v1.ListBackupsRequest, v1.ListBackupsResponse](
 			httpClient,
 			baseURL+BackupServiceListBackupsProcedure,
@@ -166,6 +178,7 @@ type backupServiceClient struct {
 	acceptBackupLoss *connect.Client[v1.AcceptBackupLossRequest, v1.BackupStatus]
 	resumePruning    *connect.Client[v1.ResumePruningRequest, v1.BackupStatus]
 	getBackupStatus  *connect.Client[v1.GetBackupStatusRequest, v1.BackupStatus]
+	measureShares    *connect.Client[v1.MeasureSharesRequest, v1.MeasureSharesResponse]
 	listBackups      *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
 	deleteBackups    *connect.Client[v1.DeleteBackupsRequest, v1.DeleteBackupsResponse]
 	getRecoverySheet *connect.Client[v1.GetRecoverySheetRequest, v1.RecoverySheet]
@@ -225,6 +238,15 @@ func (c *backupServiceClient) GetBackupStatus(ctx context.Context, req *v1.GetBa
 	return nil, err
 }
 
+// MeasureShares calls blixard.v1.BackupService.MeasureShares.
+func (c *backupServiceClient) MeasureShares(ctx context.Context, req *v1.MeasureSharesRequest) (*v1.MeasureSharesResponse, error) {
+	response, err := c.measureShares.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ListBackups calls blixard.v1.BackupService.ListBackups.
 func (c *backupServiceClient) ListBackups(ctx context.Context, req *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {
 	response, err := c.listBackups.CallUnary(ctx, connect.NewRequest(req))
@@ -265,6 +287,8 @@ type BackupServiceHandler interface {
 	ResumePruning(context.Context, *v1.ResumePruningRequest) (*v1.BackupStatus, error)
 	// GetBackupStatus returns the newest result for each subject. It does not read the repository.
 	GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error)
+	// MeasureShares has hosts measure the shares that backups contain. Only admins may call it.
+	MeasureShares(context.Context, *v1.MeasureSharesRequest) (*v1.MeasureSharesResponse, error)
 	// ListBackups returns the complete backups in the repository, oldest first.
 	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
 	// DeleteBackups deletes backups whatever the retention is, and frees their space. It first waits for the backups that are
@@ -318,6 +342,13 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupServiceMeasureSharesHandler := connect.NewUnaryHandlerSimple(
+		BackupServiceMeasureSharesProcedure,
+		svc.MeasureShares,
+		connect.WithSchema(backupServiceMethods.ByName("MeasureShares")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	backupServiceListBackupsHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceListBackupsProcedure,
 		svc.ListBackups,
@@ -351,6 +382,8 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceResumePruningHandler.ServeHTTP(w, r)
 		case BackupServiceGetBackupStatusProcedure:
 			backupServiceGetBackupStatusHandler.ServeHTTP(w, r)
+		case BackupServiceMeasureSharesProcedure:
+			backupServiceMeasureSharesHandler.ServeHTTP(w, r)
 		case BackupServiceListBackupsProcedure:
 			backupServiceListBackupsHandler.ServeHTTP(w, r)
 		case BackupServiceDeleteBackupsProcedure:
@@ -388,6 +421,10 @@ func (UnimplementedBackupServiceHandler) ResumePruning(context.Context, *v1.Resu
 
 func (UnimplementedBackupServiceHandler) GetBackupStatus(context.Context, *v1.GetBackupStatusRequest) (*v1.BackupStatus, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.GetBackupStatus is not implemented"))
+}
+
+func (UnimplementedBackupServiceHandler) MeasureShares(context.Context, *v1.MeasureSharesRequest) (*v1.MeasureSharesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.BackupService.MeasureShares is not implemented"))
 }
 
 func (UnimplementedBackupServiceHandler) ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {

@@ -39,6 +39,9 @@ const (
 	// RestoreServiceRestoreDiskProcedure is the fully-qualified name of the RestoreService's
 	// RestoreDisk RPC.
 	RestoreServiceRestoreDiskProcedure = "/blixard.v1.RestoreService/RestoreDisk"
+	// RestoreServiceReadShareProcedure is the fully-qualified name of the RestoreService's ReadShare
+	// RPC.
+	RestoreServiceReadShareProcedure = "/blixard.v1.RestoreService/ReadShare"
 	// RestoreServiceGetProjectFilesProcedure is the fully-qualified name of the RestoreService's
 	// GetProjectFiles RPC.
 	RestoreServiceGetProjectFilesProcedure = "/blixard.v1.RestoreService/GetProjectFiles"
@@ -53,6 +56,9 @@ type RestoreServiceClient interface {
 	// RestoreDisk does the same for one existing volume or disk of a VM, with the data of an orphaned or deleted disk on any host.
 	// From the start of the copy, that disk is an orphaned one, which never expires.
 	RestoreDisk(context.Context, *v1.RestoreDiskRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error)
+	// ReadShare sends the description of one share in a backup, and then its tar archive. It changes nothing.
+	// The data are valid only if the stream ends without an error. Each call leaves the event DataExported.
+	ReadShare(context.Context, *v1.ReadShareRequest) (*connect.ServerStreamForClient[v1.ReadShareResponse], error)
 	// GetProjectFiles returns the compose files or spec files of a project, with their files of variables. They often
 	// contain passwords, so each call leaves the event DataExported.
 	GetProjectFiles(context.Context, *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error)
@@ -81,6 +87,12 @@ func NewRestoreServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(restoreServiceMethods.ByName("RestoreDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		readShare: connect.NewClient[v1.ReadShareRequest, v1.ReadShareResponse](
+			httpClient,
+			baseURL+RestoreServiceReadShareProcedure,
+			connect.WithSchema(restoreServiceMethods.ByName("ReadShare")),
+			connect.WithClientOptions(opts...),
+		),
 		getProjectFiles: connect.NewClient[v1.GetProjectFilesRequest, v1.GetProjectFilesResponse](
 			httpClient,
 			baseURL+RestoreServiceGetProjectFilesProcedure,
@@ -94,6 +106,7 @@ func NewRestoreServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 type restoreServiceClient struct {
 	restoreBackup   *connect.Client[v1.RestoreBackupRequest, v1.RestoreBackupResponse]
 	restoreDisk     *connect.Client[v1.RestoreDiskRequest, v1.RestoreBackupResponse]
+	readShare       *connect.Client[v1.ReadShareRequest, v1.ReadShareResponse]
 	getProjectFiles *connect.Client[v1.GetProjectFilesRequest, v1.GetProjectFilesResponse]
 }
 
@@ -105,6 +118,11 @@ func (c *restoreServiceClient) RestoreBackup(ctx context.Context, req *v1.Restor
 // RestoreDisk calls blixard.v1.RestoreService.RestoreDisk.
 func (c *restoreServiceClient) RestoreDisk(ctx context.Context, req *v1.RestoreDiskRequest) (*connect.ServerStreamForClient[v1.RestoreBackupResponse], error) {
 	return c.restoreDisk.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// ReadShare calls blixard.v1.RestoreService.ReadShare.
+func (c *restoreServiceClient) ReadShare(ctx context.Context, req *v1.ReadShareRequest) (*connect.ServerStreamForClient[v1.ReadShareResponse], error) {
+	return c.readShare.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // GetProjectFiles calls blixard.v1.RestoreService.GetProjectFiles.
@@ -125,6 +143,9 @@ type RestoreServiceHandler interface {
 	// RestoreDisk does the same for one existing volume or disk of a VM, with the data of an orphaned or deleted disk on any host.
 	// From the start of the copy, that disk is an orphaned one, which never expires.
 	RestoreDisk(context.Context, *v1.RestoreDiskRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error
+	// ReadShare sends the description of one share in a backup, and then its tar archive. It changes nothing.
+	// The data are valid only if the stream ends without an error. Each call leaves the event DataExported.
+	ReadShare(context.Context, *v1.ReadShareRequest, *connect.ServerStream[v1.ReadShareResponse]) error
 	// GetProjectFiles returns the compose files or spec files of a project, with their files of variables. They often
 	// contain passwords, so each call leaves the event DataExported.
 	GetProjectFiles(context.Context, *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error)
@@ -149,6 +170,12 @@ func NewRestoreServiceHandler(svc RestoreServiceHandler, opts ...connect.Handler
 		connect.WithSchema(restoreServiceMethods.ByName("RestoreDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
+	restoreServiceReadShareHandler := connect.NewServerStreamHandlerSimple(
+		RestoreServiceReadShareProcedure,
+		svc.ReadShare,
+		connect.WithSchema(restoreServiceMethods.ByName("ReadShare")),
+		connect.WithHandlerOptions(opts...),
+	)
 	restoreServiceGetProjectFilesHandler := connect.NewUnaryHandlerSimple(
 		RestoreServiceGetProjectFilesProcedure,
 		svc.GetProjectFiles,
@@ -161,6 +188,8 @@ func NewRestoreServiceHandler(svc RestoreServiceHandler, opts ...connect.Handler
 			restoreServiceRestoreBackupHandler.ServeHTTP(w, r)
 		case RestoreServiceRestoreDiskProcedure:
 			restoreServiceRestoreDiskHandler.ServeHTTP(w, r)
+		case RestoreServiceReadShareProcedure:
+			restoreServiceReadShareHandler.ServeHTTP(w, r)
 		case RestoreServiceGetProjectFilesProcedure:
 			restoreServiceGetProjectFilesHandler.ServeHTTP(w, r)
 		default:
@@ -178,6 +207,10 @@ func (UnimplementedRestoreServiceHandler) RestoreBackup(context.Context, *v1.Res
 
 func (UnimplementedRestoreServiceHandler) RestoreDisk(context.Context, *v1.RestoreDiskRequest, *connect.ServerStream[v1.RestoreBackupResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.RestoreService.RestoreDisk is not implemented"))
+}
+
+func (UnimplementedRestoreServiceHandler) ReadShare(context.Context, *v1.ReadShareRequest, *connect.ServerStream[v1.ReadShareResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.RestoreService.ReadShare is not implemented"))
 }
 
 func (UnimplementedRestoreServiceHandler) GetProjectFiles(context.Context, *v1.GetProjectFilesRequest) (*v1.GetProjectFilesResponse, error) {

@@ -52,6 +52,11 @@ const (
 	HostServiceCaptureDisksProcedure = "/blixard.host.v1.HostService/CaptureDisks"
 	// HostServiceWriteDiskProcedure is the fully-qualified name of the HostService's WriteDisk RPC.
 	HostServiceWriteDiskProcedure = "/blixard.host.v1.HostService/WriteDisk"
+	// HostServiceInspectShareProcedure is the fully-qualified name of the HostService's InspectShare
+	// RPC.
+	HostServiceInspectShareProcedure = "/blixard.host.v1.HostService/InspectShare"
+	// HostServiceFinishShareProcedure is the fully-qualified name of the HostService's FinishShare RPC.
+	HostServiceFinishShareProcedure = "/blixard.host.v1.HostService/FinishShare"
 	// HostServiceListOrphanedDisksProcedure is the fully-qualified name of the HostService's
 	// ListOrphanedDisks RPC.
 	HostServiceListOrphanedDisksProcedure = "/blixard.host.v1.HostService/ListOrphanedDisks"
@@ -128,8 +133,12 @@ type HostServiceClient interface {
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
-	// WriteDisk fills a new volume atomically. The object is its uid.
+	// WriteDisk fills a new volume atomically, or stages the data of a share. The object is the volume's uid, or the share's path.
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
+	// InspectShare returns whether a share can be saved or restored.
+	InspectShare(context.Context, *v1.InspectShareRequest) (*v1.InspectShareResponse, error)
+	// FinishShare puts the staged data of a share in its place, or deletes them.
+	FinishShare(context.Context, *v1.FinishShareRequest) (*v1.FinishShareResponse, error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
 	// ReadOrphanedDisk streams the content of an orphaned or deleted disk, which then no longer expires.
@@ -239,6 +248,19 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+HostServiceWriteDiskProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("WriteDisk")),
+			connect.WithClientOptions(opts...),
+		),
+		inspectShare: connect.NewClient[v1.InspectShareRequest, v1.InspectShareResponse](
+			httpClient,
+			baseURL+HostServiceInspectShareProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("InspectShare")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		finishShare: connect.NewClient[v1.FinishShareRequest, v1.FinishShareResponse](
+			httpClient,
+			baseURL+HostServiceFinishShareProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("FinishShare")),
 			connect.WithClientOptions(opts...),
 		),
 		listOrphanedDisks: connect.NewClient[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse](
@@ -385,6 +407,8 @@ type hostServiceClient struct {
 	readDisk           *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
 	captureDisks       *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
 	writeDisk          *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
+	inspectShare       *connect.Client[v1.InspectShareRequest, v1.InspectShareResponse]
+	finishShare        *connect.Client[v1.FinishShareRequest, v1.FinishShareResponse]
 	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
 	readOrphanedDisk   *connect.Client[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse]
@@ -462,6 +486,24 @@ func (c *hostServiceClient) CaptureDisks(ctx context.Context, req *v1.CaptureDis
 // WriteDisk calls blixard.host.v1.HostService.WriteDisk.
 func (c *hostServiceClient) WriteDisk(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error) {
 	return c.writeDisk.CallClientStreamSimple(ctx)
+}
+
+// InspectShare calls blixard.host.v1.HostService.InspectShare.
+func (c *hostServiceClient) InspectShare(ctx context.Context, req *v1.InspectShareRequest) (*v1.InspectShareResponse, error) {
+	response, err := c.inspectShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// FinishShare calls blixard.host.v1.HostService.FinishShare.
+func (c *hostServiceClient) FinishShare(ctx context.Context, req *v1.FinishShareRequest) (*v1.FinishShareResponse, error) {
+	response, err := c.finishShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListOrphanedDisks calls blixard.host.v1.HostService.ListOrphanedDisks.
@@ -629,8 +671,12 @@ type HostServiceHandler interface {
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// CaptureDisks streams the content that volumes have at one moment, for a backup. The object is the volumes.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
-	// WriteDisk fills a new volume atomically. The object is its uid.
+	// WriteDisk fills a new volume atomically, or stages the data of a share. The object is the volume's uid, or the share's path.
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)
+	// InspectShare returns whether a share can be saved or restored.
+	InspectShare(context.Context, *v1.InspectShareRequest) (*v1.InspectShareResponse, error)
+	// FinishShare puts the staged data of a share in its place, or deletes them.
+	FinishShare(context.Context, *v1.FinishShareRequest) (*v1.FinishShareResponse, error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
 	// ReadOrphanedDisk streams the content of an orphaned or deleted disk, which then no longer expires.
@@ -736,6 +782,19 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceWriteDiskProcedure,
 		svc.WriteDisk,
 		connect.WithSchema(hostServiceMethods.ByName("WriteDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceInspectShareHandler := connect.NewUnaryHandlerSimple(
+		HostServiceInspectShareProcedure,
+		svc.InspectShare,
+		connect.WithSchema(hostServiceMethods.ByName("InspectShare")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceFinishShareHandler := connect.NewUnaryHandlerSimple(
+		HostServiceFinishShareProcedure,
+		svc.FinishShare,
+		connect.WithSchema(hostServiceMethods.ByName("FinishShare")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceListOrphanedDisksHandler := connect.NewUnaryHandlerSimple(
@@ -887,6 +946,10 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceCaptureDisksHandler.ServeHTTP(w, r)
 		case HostServiceWriteDiskProcedure:
 			hostServiceWriteDiskHandler.ServeHTTP(w, r)
+		case HostServiceInspectShareProcedure:
+			hostServiceInspectShareHandler.ServeHTTP(w, r)
+		case HostServiceFinishShareProcedure:
+			hostServiceFinishShareHandler.ServeHTTP(w, r)
 		case HostServiceListOrphanedDisksProcedure:
 			hostServiceListOrphanedDisksHandler.ServeHTTP(w, r)
 		case HostServiceReadOrphanedDiskProcedure:
@@ -968,6 +1031,14 @@ func (UnimplementedHostServiceHandler) CaptureDisks(context.Context, *v1.Capture
 
 func (UnimplementedHostServiceHandler) WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.WriteDisk is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) InspectShare(context.Context, *v1.InspectShareRequest) (*v1.InspectShareResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.InspectShare is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) FinishShare(context.Context, *v1.FinishShareRequest) (*v1.FinishShareResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.FinishShare is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {

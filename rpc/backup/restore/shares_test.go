@@ -1,0 +1,117 @@
+package restore
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	corebackup "github.com/blixard/blixard/core/backup"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// newSharingScene has the single usable host n1, and starts a VM for each name and share.
+func newSharingScene(t *testing.T, shares map[string]string) *scene {
+	s := newScene(t)
+	for name, share := range shares {
+		s.do(`create_vm { name: %q share_node_id: 1 spec { %s shares { tag: "a" %s } } }`, name, withDisk, share)
+	}
+	return s
+}
+
+func (s *scene) backUpWithShares(name string, paths ...string) *logv1.BackupManifest {
+	manifest := s.backUp(name)
+	for _, path := range paths {
+		manifest.Summary.Volumes = append(manifest.Summary.Volumes, &logv1.SavedVolume{Uid: corebackup.ShareUID(name, path), Name: path})
+	}
+	return manifest
+}
+
+// wantShares checks the shares that a plan writes, each as PATH@NUMBER, and a part of its only omission.
+func (s *scene) wantShares(request, omission string, want ...string) *plan {
+	s.t.Helper()
+	p, err := s.tryPlan(request)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
+	var written []string
+	for _, share := range p.shares {
+		if share.host != nil {
+			written = append(written, share.path()+"@"+strings.TrimLeft(share.backup.Id, "0"))
+		}
+	}
+	if !slices.Equal(written, want) {
+		s.t.Errorf("%s writes %v, want %v", request, written, want)
+	}
+
+	isAsWanted := len(p.omissions) == 0
+	if omission != "" {
+		isAsWanted = len(p.omissions) == 1 && strings.Contains(p.omissions[0].Message, omission)
+	}
+	if !isAsWanted {
+		s.t.Errorf("%s omits %v, want %q", request, p.omissions, omission)
+	}
+	return p
+}
+
+func TestRestoreOfAShareStopsAllItsUsers(t *testing.T) {
+	s := newSharingScene(t, map[string]string{
+		"db":       `source: "/srv/shop/data"`,
+		"reader":   `source: "/srv/shop/data/uploads" read_only: true`,
+		"parent":   `source: "/srv/shop"`,
+		"neighbor": `source: "/srv/shop/data2"`,
+	})
+	s.backUpWithShares("db", "/srv/shop/data")
+
+	restarted := s.wantShares(`name: "db"`, "", "/srv/shop/data@1").public().RestartedVms
+	if !slices.Equal(restarted, []string{"db", "parent", "reader"}) {
+		t.Errorf("the restore restarts %v", restarted)
+	}
+}
+
+func TestOnlyARestoreInPlaceWritesAShare(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"db": `source: "/srv/data"`})
+	s.backUpWithShares("db", "/srv/data")
+
+	s.wantShares(`name: "db" new_name: "old"`, "")
+	if p := s.wantShares(`name: "db" isolated: true`, ""); len(p.shares) != 1 {
+		t.Error("the verification doesn't read the share")
+	}
+}
+
+func TestBackupCannotChooseThePathOfAShare(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"db": `source: "/srv/data"`})
+	forged := s.backUpWithShares("db", "/srv/data", "/srv/other")
+	forged.Vm.Spec.Shares = append(forged.Vm.Spec.Shares, &blixardv1.Share{Tag: "b", Source: "/srv/other"})
+
+	s.wantShares(`name: "db"`, "/srv/other is not restored", "/srv/data@1")
+}
+
+func TestSkippedShareComesFromItsLastBackup(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"db": `source: "/srv/data"`})
+	s.backUp("db") // as by release 0.1.0
+	s.backUpWithShares("db", "/srv/data")
+	s.backUp("db")
+	s.backUpWithShares("db", "/srv/data")
+
+	s.wantShares(`name: "db" backup_ids: "00000003"`, "", "/srv/data@2")
+	s.wantShares(`name: "db" backup_ids: "00000003" isolated: true`, "lacks the share /srv/data")
+	s.wantShares(`name: "db" backup_ids: "00000001"`, "no backup from that time contains the share /srv/data")
+}
+
+func TestShareThatCannotBeReplacedIsReported(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"db": `source: "/srv/data"`})
+	s.backUpWithShares("db", "/srv/data")
+	s.shareObstacle = "/srv/data is a mount point"
+
+	s.wantShares(`name: "db"`, "is a mount point")
+}
+
+func TestShareThatHasOptedOutKeepsItsData(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"db": `source: "/srv/data"`})
+	s.backUpWithShares("db", "/srv/data")
+	s.do(`update_vm { name: "db" spec { %s shares { tag: "a" source: "/srv/data" } backup_exclude: "/srv/data" } }`, withDisk)
+
+	s.wantShares(`name: "db"`, "")
+}

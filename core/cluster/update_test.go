@@ -644,3 +644,42 @@ func TestUpdateCannotChangeTheHypervisorOfAPlacedVM(t *testing.T) {
 	// A spec that leaves the choice to Blixard suits the present one.
 	s.accept(updateCmd("web", edited(imageSpec(), fields{"Hypervisor": blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED})))
 }
+
+func TestUpdateReplacesReadOnlyDisk(t *testing.T) {
+	data := &blixardv1.Disk{Name: "data", SizeBytes: 20 * blixardv1.MiB}
+	seed := &blixardv1.Disk{Name: "seed", Source: aKernel, SizeBytes: 9 * blixardv1.MiB, ReadOnly: true}
+	writableSeed := &blixardv1.Disk{Name: "seed", SizeBytes: 5 * blixardv1.MiB}
+	for name, c := range map[string]struct{ updated, rolledBack []*blixardv1.Disk }{
+		"a smaller one": {
+			updated:    []*blixardv1.Disk{{Name: "seed", Source: aKernel, SizeBytes: 8 * blixardv1.MiB, ReadOnly: true}, data},
+			rolledBack: []*blixardv1.Disk{seed, data},
+		},
+		"none": {
+			updated:    []*blixardv1.Disk{data},
+			rolledBack: []*blixardv1.Disk{seed, data},
+		},
+		"one with another name, which the rollback removes": {
+			updated:    []*blixardv1.Disk{{Name: "other", Source: aKernel, SizeBytes: 9 * blixardv1.MiB, ReadOnly: true}, data},
+			rolledBack: []*blixardv1.Disk{seed, data},
+		},
+		"a writable one, which the rollback keeps": {
+			updated:    []*blixardv1.Disk{writableSeed, data},
+			rolledBack: []*blixardv1.Disk{writableSeed, data},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := equippedScene(t)
+			s.runVM("web", specWithDisks(seed, data))
+			wantList(t, s.accept(updateCmd("web", specWithDisks(c.updated...))).GetVm().Spec.GetBoot().Disks, c.updated...)
+			wantList(t, s.accept(rollbackCmd("web", 0)).GetVm().Spec.GetBoot().Disks, c.rolledBack...)
+		})
+	}
+}
+
+// An update could replace the disk afterwards.
+func TestUpdateCannotMakeDiskReadOnly(t *testing.T) {
+	s := equippedScene(t)
+	s.runVM("web", specWithDisks(&blixardv1.Disk{Name: "root", Source: aKernel}))
+	readOnly := specWithDisks(&blixardv1.Disk{Name: "root", Source: aKernel, ReadOnly: true})
+	s.refuseField(updateCmd("web", readOnly), codeInvalid, "spec.boot.disks", text.DiskChanged, "root")
+}

@@ -122,8 +122,8 @@ func addCommonFiles(pod, alone *blixardv1.BootImage) {
 // and that must not prevent the removal of the container with the largest layer.
 func KeepLayerSize(next, old *blixardv1.VMSpec) {
 	if bootspec.IsPod(next) {
-		disk := diskNamed(next, bootspec.WritableLayerDisk)
-		disk.SizeBytes = max(disk.SizeBytes, diskNamed(old, disk.Name).GetSizeBytes())
+		disk := findDisk(next.GetBoot(), bootspec.WritableLayerDisk)
+		disk.SizeBytes = max(disk.SizeBytes, findDisk(old.GetBoot(), disk.Name).GetSizeBytes())
 	}
 }
 

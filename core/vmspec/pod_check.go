@@ -207,7 +207,11 @@ func checkJoined(written, pod *blixardv1.VMSpec) *logv1.Error {
 
 func checkEffectiveContainer(container bootspec.Container) *logv1.Error {
 	isForeign := func(disk *blixardv1.Disk) bool {
-		return disk == nil || bootspec.ServesAllContainers(disk) || !followsSource(container.Spec, disk)
+		if disk == nil || bootspec.ServesAllContainers(disk) {
+			return true
+		}
+		boot := container.Spec.GetBoot()
+		return !slices.Contains(bootspec.SharedDisks(boot), disk) && !bootspec.IsFilesDisk(boot, disk)
 	}
 	if container.PodEntry.GetProgram() == nil || slices.ContainsFunc(container.PodEntry.Disks, isForeign) {
 		return text.Invalid("spec.boot.program", text.ContainerSource)

@@ -67,7 +67,7 @@ func freeDiskName(spec *blixardv1.VMSpec, name string) string {
 	const digits = 4
 	stem := strings.TrimRightFunc(name, digitRune)
 	hasName := func(mount *blixardv1.VolumeMount) bool { return mount.Disk == name }
-	for n := 1; slices.ContainsFunc(spec.Volumes, hasName) || diskNamed(spec, name) != nil; n++ {
+	for n := 1; slices.ContainsFunc(spec.Volumes, hasName) || findDisk(spec.GetBoot(), name) != nil; n++ {
 		name = fmt.Sprintf("%.*s%d", maxDiskName-digits, stem, n)
 	}
 	return name

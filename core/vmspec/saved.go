@@ -44,21 +44,7 @@ func HaveSameContainers(a, b *blixardv1.VMSpec) bool {
 // always so for a backup of the same VM, but the backup may be of an earlier VM with the same name.
 func MayRevert(present, saved *blixardv1.VMSpec) bool {
 	isContainer := func(spec *blixardv1.VMSpec) bool { return bootspec.HasPrograms(spec.GetBoot()) }
-	if !hasSameKind(present, saved) || isContainer(present) != isContainer(saved) {
-		return false
-	}
-
-	// The host keeps such a disk under its name, and would not notice another source.
-	for _, disk := range saved.GetBoot().GetDisks() {
-		isKeptByName := disk.ReadOnly && !followsSource(saved, disk)
-		differs := func(other *blixardv1.Disk) bool {
-			return other.Name == disk.Name && other.Source.GetDigest() != disk.Source.GetDigest()
-		}
-		if isKeptByName && slices.ContainsFunc(present.GetBoot().GetDisks(), differs) {
-			return false
-		}
-	}
-	return true
+	return hasSameKind(present, saved) && isContainer(present) == isContainer(saved)
 }
 
 // MayShareHistory reports whether two effective specs can be generations of one VM. Each writable layer belongs to one

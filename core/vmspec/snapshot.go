@@ -117,13 +117,13 @@ func WithPoliciesAndSizes(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	}
 
 	for _, present := range vm.Spec.GetBoot().GetDisks() {
-		earlier := diskNamed(g.Spec, present.Name)
-		if earlier == nil || followsSource(vm.Spec, present) || earlier.SizeBytes >= present.SizeBytes {
+		earlier := findDisk(g.Spec.GetBoot(), present.Name)
+		if earlier == nil || earlier.ReadOnly || present.ReadOnly || earlier.SizeBytes >= present.SizeBytes {
 			continue
 		}
 
 		earlier.SizeBytes = present.SizeBytes
-		if d := diskNamed(g.WrittenSpec, present.Name); d != nil {
+		if d := findDisk(g.WrittenSpec.GetBoot(), present.Name); d != nil {
 			d.SizeBytes = present.SizeBytes
 		}
 		if image := g.WrittenSpec.GetImage(); image != nil && present.Name == bootspec.WritableLayerDisk {
@@ -137,22 +137,12 @@ func allowsReplace(spec *blixardv1.VMSpec) bool {
 	return spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 }
 
-// AddedDisk returns the name of a disk that next has and old lacks, or "". Disks that only show an image or a file don't count.
+// AddedDisk returns the name of a writable disk that next has and old lacks, or "".
 func AddedDisk(old, next *blixardv1.VMSpec) string {
 	for _, d := range next.GetBoot().GetDisks() {
-		if !followsSource(next, d) && diskNamed(old, d.Name) == nil {
+		if !d.ReadOnly && !hasWritableDisk(old.GetBoot(), d.Name) {
 			return d.Name
 		}
 	}
 	return ""
-}
-
-// diskNamed returns a disk of a spec that boots a kernel, or nil.
-func diskNamed(spec *blixardv1.VMSpec, name string) *blixardv1.Disk {
-	for _, d := range spec.GetBoot().GetDisks() {
-		if d.Name == name {
-			return d
-		}
-	}
-	return nil
 }

@@ -106,8 +106,9 @@ func WithDataPoliciesOf(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	return g
 }
 
-// CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A
-// disk is created once, and can only grow. Mounted files can change, and a container image can change with its writable layer.
+// CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a
+// writable disk. Such a disk is created once, and can only grow. A read-only disk has only the content of its source, so an
+// update may replace it. A container's image changes only together with its writable layer.
 func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
 	if !hasSameKind(old, next) {
 		return text.Invalid("spec", text.KindChanged)
@@ -157,10 +158,11 @@ func keepsDisk(boot *blixardv1.BootImage, old *blixardv1.Disk) bool {
 
 // mayReplaceDisk reports whether an update may replace or remove a disk of old.
 func mayReplaceDisk(old, next *blixardv1.VMSpec, disk *blixardv1.Disk) bool {
-	if !bootspec.HasPrograms(next.GetBoot()) || !followsSource(old, disk) {
+	isContainer := bootspec.HasPrograms(old.GetBoot())
+	if !disk.ReadOnly || isContainer != bootspec.HasPrograms(next.GetBoot()) {
 		return false
 	}
-	if disk.Name == bootspec.RootDisk {
+	if isContainer && disk.Name == bootspec.RootDisk {
 		return next.GetBoot().Program.GetWritableLayer() != old.GetBoot().Program.GetWritableLayer()
 	}
 	return true
@@ -170,7 +172,9 @@ func mayReplaceDisk(old, next *blixardv1.VMSpec, disk *blixardv1.Disk) bool {
 func checkNoImageShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	sizes := map[string]uint64{}
 	for _, disk := range old.GetNixos().GetDisks() {
-		sizes[bootspec.ImageOf(disk)] = disk.SizeMiB()
+		if !disk.ReadOnly {
+			sizes[bootspec.ImageOf(disk)] = disk.SizeMiB()
+		}
 	}
 
 	for i, disk := range next.GetNixos().GetDisks() {
@@ -187,39 +191,47 @@ func checkNoImageShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// followsSource reports whether a disk of a spec always has the content of its source.
-func followsSource(spec *blixardv1.VMSpec, d *blixardv1.Disk) bool {
-	return slices.Contains(bootspec.SharedDisks(spec.GetBoot()), d) || bootspec.IsFilesDisk(spec.GetBoot(), d)
+// hasWritableDisk reports whether boot has a writable disk with a name.
+func hasWritableDisk(boot *blixardv1.BootImage, name string) bool {
+	disk := findDisk(boot, name)
+	return disk != nil && !disk.ReadOnly
 }
 
-// WithAddedDisks returns an earlier generation of a VM with the disks that were added to the
-// image since: a rollback takes no disk from a VM.
+// putDisk adds a disk to boot, in the place of one with its name if there is any.
+func putDisk(boot *blixardv1.BootImage, disk *blixardv1.Disk) {
+	if i := slices.Index(boot.Disks, findDisk(boot, disk.Name)); i >= 0 {
+		boot.Disks[i] = disk
+		return
+	}
+	boot.Disks = append(boot.Disks, disk)
+}
+
+// WithAddedDisks returns an earlier generation of a VM with the writable disks that were added to the
+// image since: a rollback takes no data from a VM.
 func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 	result := g
 	for _, disk := range vm.Spec.GetBoot().GetDisks() {
-		existed := findDisk(g.Spec.GetBoot(), disk.Name) != nil
-		if existed || followsSource(vm.Spec, disk) {
+		if disk.ReadOnly || hasWritableDisk(g.Spec.GetBoot(), disk.Name) {
 			continue
 		}
 
 		if result == g {
 			result = proto.CloneOf(g)
 		}
-		boot := result.Spec.GetBoot()
-		boot.Disks = append(boot.Disks, disk)
+		putDisk(result.Spec.GetBoot(), disk)
 		if written := result.WrittenSpec.GetBoot(); written != nil { // partial updates start from the written spec
-			written.Disks = append(written.Disks, disk)
+			putDisk(written, disk)
 		}
 	}
 	return result
 }
 
-// CheckNoDiskShrinks rejects a spec in which a disk is smaller than in old.
+// CheckNoDiskShrinks rejects a spec in which a writable disk is smaller than in old.
 func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	for i, after := range next.GetBoot().GetDisks() {
 		for _, before := range old.GetBoot().GetDisks() {
 			shrinks := after.Name == before.Name && after.SizeMiB() < before.SizeMiB()
-			if shrinks && !followsSource(old, before) {
+			if shrinks && !before.ReadOnly && !after.ReadOnly {
 				field := fmt.Sprintf("spec.boot.disks[%d].size_bytes", i)
 				return text.Invalid(field, text.DiskShrinks, before.Name, before.SizeMiB(), after.SizeMiB())
 			}

@@ -268,31 +268,20 @@ func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepte
 	}
 }
 
-// checkSpecKeepsDisks checks that a new spec has each disk of the old one, with at least its size. A restore
+// checkSpecKeepsDisks checks that a new spec has each writable disk of the old one, with at least its size. A restore
 // from a backup orphans the old disks instead.
 func checkSpecKeepsDisks(w *env, change newest.VMChange, accepted *logv1.Command) {
 	if change.Old.Spec == change.New.Spec || restoreOf(accepted, change.Name) != nil {
 		return
 	}
 
-	boot := change.Old.Spec.GetBoot()
-	for _, disk := range boot.GetDisks() {
-		isImage := bootspec.HasPrograms(boot) && disk.ReadOnly && disk.Source != nil // has no bytes of the VM
-		if isImage && strings.HasPrefix(disk.Name, "files-") {
-			continue // the copy for a mount goes with that mount
+	for _, disk := range change.Old.Spec.GetBoot().GetDisks() {
+		if disk.ReadOnly {
+			continue // it has no bytes of the VM
 		}
 
-		if isImage && strings.HasPrefix(disk.Name, "root-") {
-			continue // a pod names the disk after its image
-		}
-
-		if bootspec.IsModulesDisk(boot, disk) {
-			continue // it goes with its kernel
-		}
-
-		mayShrink := isImage && disk.Name == "root" // another image may be smaller
 		isKept := slices.ContainsFunc(change.New.Spec.GetBoot().GetDisks(), func(next *blixardv1.Disk) bool {
-			return next.Name == disk.Name && (mayShrink || next.SizeMiB() >= disk.SizeMiB())
+			return next.Name == disk.Name && !next.ReadOnly && next.SizeMiB() >= disk.SizeMiB()
 		})
 		if !isKept {
 			w.FailRun(keepsBytes, "index %d: %s has lost its disk %s, or a part of it, by a change of its spec",

@@ -408,7 +408,7 @@ func drawService(s *blixardv1.VMSpec, name string, mark lot) {
 // LossUnset is the kernel command line of specs whose author has not set on_host_loss.
 const LossUnset = "loss-left-open"
 
-// drawDisks gives some image VMs no disk or a second one, and leaves on_host_loss unset for some.
+// drawDisks gives some image VMs no disk, a second one or a read-only seed, and leaves on_host_loss unset for some.
 func drawDisks(s *blixardv1.VMSpec, mark lot) {
 	image := s.GetBoot()
 	if image == nil || image.Program != nil {
@@ -428,11 +428,14 @@ func drawDisks(s *blixardv1.VMSpec, mark lot) {
 		image.Disks = nil
 	case 1:
 		image.Disks = append(image.Disks, &blixardv1.Disk{Name: "more", SizeBytes: 64 * blixardv1.MiB})
+	case 2:
+		size := uint64(1+mark.from(36).below(2)) * ImageMiB * blixardv1.MiB
+		image.Disks = append(image.Disks, &blixardv1.Disk{Name: "seed", Source: File(FileName(0)), SizeBytes: size, ReadOnly: true})
 	}
 }
 
 // inheritDisks turns s into an update of the spec that the client has read. The update keeps the
-// disks, and an on_host_loss that the author never set.
+// writable disks, and an on_host_loss that the author never set.
 func inheritDisks(s, read *blixardv1.VMSpec) {
 	image := s.GetBoot()
 	readImage := read.GetBoot()
@@ -442,7 +445,7 @@ func inheritDisks(s, read *blixardv1.VMSpec) {
 
 	for _, disk := range readImage.Disks {
 		hasSameName := func(other *blixardv1.Disk) bool { return other.Name == disk.Name }
-		if !slices.ContainsFunc(image.Disks, hasSameName) {
+		if !disk.ReadOnly && !slices.ContainsFunc(image.Disks, hasSameName) {
 			image.Disks = append(image.Disks, disk)
 		}
 	}

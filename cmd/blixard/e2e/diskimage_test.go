@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -41,4 +42,29 @@ func TestDiskSourceFormatIsDetected(t *testing.T) {
 		c.Fails(failure.ExitUsage, []string{what, "qemu-img convert"}, "vm", "create", "bad", "--kernel", kernel, "--disk", "name=root,source="+source)
 	}
 	c.Fails(failure.ExitUsage, []string{"has 8 MiB"}, "vm", "create", "bad", "--kernel", kernel, "--disk", "name=root,source=debian,size=4")
+}
+
+// An update replaces a read-only disk such as a cloud-init seed, but not a disk that the guest can write.
+func TestUpdateReplacesSeed(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	const mib = 1 << 20
+	seed := func(name, note string) string {
+		content := make([]byte, 8*mib)
+		copy(content[mib:], note) // where the test guest reads its note
+		path := filepath.Join(t.TempDir(), "seed.img")
+		putFile(t, path, string(content))
+		return "name=" + name + ",source=" + path
+	}
+	guestReads := func(note string) {
+		t.Helper()
+		c.AwaitOutput(fmt.Sprintf("disk seed of %d holds %q", 8*mib, note), "logs", "box")
+	}
+
+	c.Must(pushGuest(c)("box", "--disk", seed("root", "data"), "--disk", seed("seed", "first")+",ro", "--cmdline", "blixard.note=seed")...)
+	guestReads("first")
+	c.Must("vm", "update", "box", "--now", "--disk", seed("seed", "second")+",ro")
+	guestReads("second")
+	c.Fails(failure.ExitUsage, []string{`disk "root"`}, "vm", "update", "box", "--disk", seed("root", "other data"))
 }

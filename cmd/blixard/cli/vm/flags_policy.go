@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // PolicyFlags are the part of [SpecFlags] that decides when and where a VM runs, and when it is backed up.
@@ -141,7 +142,7 @@ func (f *SpecFlags) applyOnHostLoss(d *draft.VM) error {
 	}
 
 	addsMounts := len(f.Volume)+len(f.VolumesFrom)+len(f.Share) > 0
-	addsDisks := len(spec.GetBoot().GetDisks()) > len(d.Existing.GetSpec().GetBoot().GetDisks())
+	addsDisks := spec.GetBoot() != nil && len(bootspec.OwnDisks(spec)) > len(bootspec.OwnDisks(d.Existing.GetSpec()))
 	endsRm := d.Existing.GetSpec().GetDeleteAfterEnd() && !spec.DeleteAfterEnd
 	hasNewData := addsMounts || addsDisks || endsRm
 

@@ -2,6 +2,7 @@ package vm
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
@@ -125,6 +126,14 @@ func (f *BootFlags) applyBootImage(d *draft.VM) error {
 		disk, err := parseDisk(d, text)
 		if err != nil {
 			return err
+		}
+
+		// In an update, the flag describes the whole disk again. The cluster refuses a change that would lose data.
+		hasName := func(other *blixardv1.Disk) bool { return other.Name == disk.Name }
+		position := slices.IndexFunc(boot.Disks, hasName)
+		if position >= 0 && slices.ContainsFunc(d.Existing.GetSpec().GetBoot().GetDisks(), hasName) {
+			boot.Disks[position] = disk
+			continue
 		}
 		boot.Disks = append(boot.Disks, disk)
 	}

@@ -42,7 +42,7 @@ func (*updateCmd) Help() string {
 		"The guest gets a change at its next start, or with --now. " +
 		"Published ports, network aliases, labels, --rm, --on-host-loss and a lower --copies take effect at once. " +
 		"So does --memory, up to the amount at the last start.\n\n" +
-		"Variables, labels, volumes and disks are added to those of the VM. " +
+		"Variables, labels, volumes and disks are added to those of the VM, or replace the one with their name. " +
 		"Other repeatable flags replace their list, and the value none empties it (except in --group-add). " +
 		"--pull always follows a tag that has moved.\n\n" +
 		"'blixard ps' has the names of VMs. For a service of a project, also change its file, or the next deploy may undo the update."

@@ -41,6 +41,10 @@ func adaptExitCode(command *kong.Node, err error, code int) int {
 		return failure.ExitError
 	}
 
+	if _, isOwn := errors.AsType[docker.OwnCode](err); isOwn {
+		return code
+	}
+
 	// Docker's exec does not distinguish a missing program from one that can't be executed.
 	isDockerExec := isDocker && command.Name == "exec"
 	if isDockerExec && code == abi.ExitNotFound {

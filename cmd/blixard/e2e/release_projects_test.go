@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -213,20 +214,15 @@ func (s *scene) checkStoredFiles() {
 	}
 }
 
-// checkRunVolume requires that another container with the local directory of box gets its volume.
+// checkRunVolume requires that another container with the local directory of box is refused, and is led to its volume.
 func (s *scene) checkRunVolume() {
-	volumeOf := func(name string) string {
-		vm, _ := s.VM(name)
-		i := slices.IndexFunc(vm.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool { return mount.MountPoint == "/local" })
-		return vm.Spec.Volumes[i].Volume
-	}
+	box, _ := s.VM("box")
+	i := slices.IndexFunc(box.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool { return mount.MountPoint == "/local" })
+	flag := box.Spec.Volumes[i].Volume + ":/local"
 
 	s.Must("vm", "stop", "box")
-	s.Must(append([]string{"create"}, s.boxArgs("next")...)...)
-	want := volumeOf("box")
-	if got := volumeOf("next"); got != want {
-		s.t.Errorf("the same local directory now leads to the volume %s, want %s", got, want)
-	}
+	s.Fails(failure.ExitError, []string{"an earlier run", "-v " + flag}, append([]string{"create"}, s.boxArgs("next")...)...)
+	s.Must("create", "--name", "next", "-m", "64m", "--size", "32m", "-v", flag, "idle")
 }
 
 // checkPlan requires that a command would change nothing, and reports whether that is so. The systems of the flake have

@@ -1,12 +1,15 @@
 package e2e
 
 import (
+	"crypto/sha256"
 	"debug/elf"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -120,8 +123,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 
 	c.Must("user", "update", fmt.Sprint("local/n1/", nobody), "--role", "editor")
 	r := as(nobody, "run", "--rm", "-v", "./fresh:/site", image, "touch", "/site/file")
-	must(r)
-	if !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
+	if r.code != failure.ExitNotRun || !strings.Contains(r.err, "cannot share") || fileExists(dir+"/fresh/file") {
 		t.Errorf("a user without the right reach-host: %v", r)
 	}
 	c.Must("user", "update", fmt.Sprint("local/n1/", nobody), "--role", "admin")
@@ -162,7 +164,109 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	must(as(nobody, "exec", "live", "test", "-e", "/kept/file"))
 }
 
-func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
+// The result of a job must come back, also after other machines have joined.
+func TestWritablePathIsLiveOrRefused(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t) + "/shop"
+	work := dir + "/work"
+	c := upForImages(t, 2)
+	c.importImage("debian:12")
+	remote := c.env
+	c.env = slices.Concat(c.env, []string{"BLIXARD_SERVER=" + c.Node(2).Socket(), "BLIXARD_TOKEN="})
+	putFile(t, dir+"/compose.yaml", "services: {job: {image: 'debian:12', mem_limit: 64m}}")
+
+	const job = "blixard run --rm -m 64m -v ./work:/work debian:12"
+	runJob := func(command, input string) {
+		t.Helper()
+		putFile(t, work+"/in", input)
+		if got := c.shellIn(dir, command+" cp /work/in /work/out >&2; cat work/out"); got != input {
+			t.Errorf("%s: the result is %q, want %q", command, got, input)
+		}
+	}
+	runJob(job, "first")
+	runJob(job, "second")
+	runJob("blixard compose run --rm -v ./work:/work job", "third")
+	c.expectOutput(`^$`, "volume", "ls", "-q")
+
+	t.Log("a path for which 0.1.0 has made a volume")
+	earlier := fmt.Sprintf("local-work-%.6x-%.4x", sha256.Sum256([]byte(work)), sha256.Sum256([]byte(orPanic(os.Hostname()))))
+	c.Must("volume", "create", earlier, "--size", "64m")
+	run := []string{"run", "--rm", "-v", work + ":/work", "debian:12", "true"}
+	t.Log(c.Fails(failure.ExitNotRun, []string{"an earlier run", "-v " + earlier + ":/work", "volume export " + earlier}, run...))
+	c.Must("volume", "delete", "--purge", "--yes", earlier)
+
+	t.Log("the default copies of three machines don't apply, and others are refused")
+	c.Add("--role", "host", "--disk", "102400").Start().Join(c.Node(1))
+	c.AwaitReady()
+	runJob(job, "fourth")
+	t.Log(c.Fails(failure.ExitNotRun, []string{"survive its host", "--copies 1"}, slices.Insert(slices.Clone(run), 1, "--copies", "2")...))
+
+	t.Log("a client that is not at a host")
+	c.env = remote
+	c.Must("create", "--name", "idle", "-v", "named:/named", "debian:12")
+	waysOut := []string{"cannot share " + work, "add :ro", "volume import NAME " + work, "without --server"}
+	t.Log(c.Fails(failure.ExitNotRun, waysOut, run...))
+	c.Fails(failure.ExitError, waysOut, "create", "--mount", "type=bind,src="+work+",dst=/work", "debian:12")
+	c.Fails(failure.ExitError, waysOut, "compose", "-f", dir+"/compose.yaml", "run", "-v", work+":/work", "job", "true")
+	c.Fails(failure.ExitConflict, waysOut, "vm", "update", "idle", "-v", work+":/work")
+	c.Fails(failure.ExitConflict, []string{"the volume named is mounted there"}, "vm", "update", "idle", "-v", work+":/named:ro")
+	c.expectOutput(`^named\n$`, "volume", "ls", "-q")
+}
+
+func TestStartRenewsUploadsOrFails(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := upForImages(t, 2)
+	c.importImage("debian:12")
+	dir := t.TempDir()
+	edit := func(text string) {
+		putFile(t, dir+"/site/page", text)
+		putFile(t, dir+"/conf", text)
+	}
+	expect := func(text string) {
+		t.Helper()
+		c.expectOutput("^"+text+text+"kept\n$", "exec", "web", "cat", "/site/page", "/conf", "/layer")
+	}
+
+	edit("1")
+	c.shellIn(dir, "blixard run -dt --name web -m 64m --stop-signal KILL -v ./site:/site:ro -v ./conf:/conf:ro debian:12")
+	c.Must("exec", "web", "sh", "-c", "echo kept >/layer; sync")
+	edit("2")
+	c.Must("restart", "web")
+	expect("2")
+	edit("3")
+	c.Must("vm", "update", "web", "--now", "-e", "A=1")
+	expect("3")
+
+	t.Log("another user or machine only compares, as for a VM of 0.1.0")
+	c.env = append(c.env, "BLIXARD_CONTEXT_DIR="+t.TempDir())
+	c.Must("stop", "web")
+	c.Must("start", "web")
+	edit("4")
+	r := c.Fails(failure.ExitPartial, []string{"web keeps its old copy of " + dir + "/site", dir + "/conf"}, "restart", "web")
+	t.Log(r)
+	expect("3")
+	c.Must("stop", "web")
+	c.shellIn(dir, regexp.MustCompile(`blixard vm update [^']*`).FindString(r.err))
+	edit("5")
+	c.Must("start", "web")
+	expect("5")
+
+	t.Log("a job gets the present files, but not those behind a new link")
+	c.Must("create", "--name", "job", "-m", "64m", "-v", dir+"/conf:/conf:ro", "debian:12", "cat", "/conf")
+	edit("6")
+	c.expectOutput("^6$", "start", "-a", "job")
+	c.shellIn(dir, "echo secret >key; ln -sf key conf")
+	if r := c.Fails(failure.ExitPartial, []string{"job keeps its old copy"}, "start", "-a", "job"); r.out != "6" {
+		t.Errorf("after a link has replaced the file: %v", r)
+	}
+	c.shellIn(dir, "rm -r site")
+	t.Log(c.Fails(failure.ExitPartial, []string{"this machine does not have that path"}, "restart", "web"))
+	expect("5")
+}
+
+func TestRunUploadsLocalFilesToAnotherHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := upForImages(t, 1)
@@ -170,23 +274,12 @@ func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 	dir := t.TempDir()
 	c.Add("--role", "host", "--label", "zone=b", "--disk", "102400").Start().Join(c.Node(1))
 	c.AwaitReady()
-	orPanic(0, os.Mkdir(dir+"/data", 0o755))
-	putFile(t, dir+"/data/log", "local\n")
-	putFile(t, dir+"/app.conf", "setting\n")
-	run := []string{"run", "--rm", "--require", "zone=b", "-v", dir + "/app.conf:/etc/app.conf:ro", "-v", dir + "/data:/etc/skel", image,
-		"sh", "-c", "echo guest >>/etc/skel/log; cat /etc/app.conf /etc/skel/log; ls -A /etc/skel"}
-	if r := c.Run(run...); r.out != "setting\nlocal\nguest\nlog\n" || !strings.Contains(r.err, "is copied into the volume local-data-") {
-		t.Errorf("the first run: %v", r)
-	}
-	if log := string(orPanic(os.ReadFile(dir + "/data/log"))); log != "local\n" {
-		t.Errorf("the local file has changed to %q", log)
-	}
 	putFile(t, dir+"/data/log", "later\n")
-	putFile(t, dir+"/app.conf", "changed\n")
-	if r := c.Run(run...); r.out != "changed\nlocal\nguest\nguest\nlog\n" || !strings.Contains(r.err, "from an earlier run") {
-		t.Errorf("the second run: %v", r)
+	for _, setting := range []string{"first", "changed"} {
+		putFile(t, dir+"/app.conf", setting)
+		c.expectOutput("^"+setting+"$", "run", "--rm", "--require", "zone=b", "-v", dir+"/app.conf:/etc/app.conf:ro", image, "cat", "/etc/app.conf")
 	}
-	c.Fails(failure.ExitNotRun, []string{"cannot share the file", "add :ro"}, "run", "-v", dir+"/app.conf:/etc/app.conf", image)
+	c.Fails(failure.ExitNotRun, []string{"cannot share", "add :ro"}, "run", "-v", dir+"/app.conf:/etc/app.conf", image)
 
 	// A spec file has such uploads, too, and a backup contains them.
 	putFile(t, dir+"/vm.yaml", fmt.Sprintf("name: a\nimage: {reference: %q, args: [sleep, '1000'], files: [{source: ./data, mount_point: /srv}]}\n", image))

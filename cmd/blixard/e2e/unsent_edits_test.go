@@ -61,6 +61,50 @@ func TestUnsentEditFailsUntilItIsSent(t *testing.T) {
 	c.Fails(failure.ExitError, []string{"keeps its old files", "deployed from"}, "compose", "-f", work+"/ci/shop/compose.yaml", "restart")
 }
 
+func TestAdviceKeepsWhatTheServiceHasWritten(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t) + "/shop"
+	c := upForImages(t, 2)
+	c.importImage("debian:12")
+	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=")
+	putFile(t, dir+"/compose.yaml", "services: {db: {image: 'debian:12', tty: true, stop_signal: KILL, mem_limit: 64m, volumes: ['./data:/data', './site:/site:ro']}}")
+	for _, name := range []string{"data/shop.db", "data/settings", "data/log", "data/old notes", "site/page"} {
+		putFile(t, dir+"/"+name, "sent\n")
+	}
+	c.mustPrint([]string{"./data is copied into the volume"}, "deploy", dir)
+	c.Must("exec", "db", "sh", "-c", "cd /data; echo orders >shop.db; echo lines >log; mkdir keys; echo own >keys/a")
+
+	t.Log("the user deletes, edits and adds files, some of which the service has written")
+	c.shellIn(dir+"/data", "rm shop.db 'old notes'; mkdir -p keys new/sub; for f in settings log keys/a keys/b new/sub/c; do echo edit >$f; done")
+	const conflicts = "conflict: both you and the service have changed data/keys/a, data/log, data/shop.db;"
+	r := c.Fails(failure.ExitPartial, []string{conflicts}, "deploy", dir)
+	t.Log(r)
+	c.sendEdits(dir, r)
+	c.expectOutput(`^orders\nlines\nown\nedit\nedit\nedit\n$`, "exec", "db", "sh", "-c", "cd /data; cat shop.db log keys/a keys/b new/sub/c settings; test ! -e 'old notes'")
+	if saved := c.shellIn(dir, "cat db-data-shop.db"); saved != "orders\n" {
+		t.Errorf("the advised copy of the service's version has %q", saved)
+	}
+	c.Fails(failure.ExitPartial, []string{"edits of data/keys/a, data/log, data/shop.db have", conflicts}, "deploy", dir)
+
+	t.Log("nothing is advised for the files of a stopped service")
+	c.Must("stop", "db")
+	r = c.Fails(failure.ExitWouldChange, []string{"while db runs"}, "deploy", dir, "--dry-run", "--exit-code")
+	t.Log(r)
+	if regexp.MustCompile(`blixard (cp|exec) `).MatchString(r.err) {
+		t.Error("the advice has a command for files that were not compared")
+	}
+	c.Must("deploy", dir, "--ignore-edits")
+
+	t.Log("a start that does not send the edit of a read-only mount reports that")
+	c.Must("stop", "db")
+	putFile(t, dir+"/site/page", "edit\n")
+	t.Log(c.Fails(failure.ExitPartial, []string{"db keeps its old files"}, "start", "db"))
+	c.Must("compose", "-f", dir+"/compose.yaml", "restart")
+	c.Must("restart", "db")
+	c.expectOutput(`^edit\norders\n$`, "exec", "db", "cat", "/site/page", "/data/shop.db")
+}
+
 func TestRollbackReportsDeletedVMs(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)

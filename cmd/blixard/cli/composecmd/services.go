@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -129,7 +130,7 @@ func (c *startCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	}
 
 	vms = slices.DeleteFunc(vms, isAlive)
-	return parent.startWithPresentFiles(cli, vms, func(names []string) error { return (&vm.StartCmd{Names: names}).Run(cli) })
+	return parent.startWithPresentFiles(cli, vms, func(names []string) error { return (&vm.StartCmd{Names: names, HasPresentFiles: true}).Run(cli) })
 }
 
 func isAlive(container *blixardv1.VM) bool { return !docker.HasEnded(container) }
@@ -144,7 +145,9 @@ func (c *restartCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	return parent.startWithPresentFiles(cli, vms, func(names []string) error { return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag}).Run(cli) })
+	return parent.startWithPresentFiles(cli, vms, func(names []string) error {
+		return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag, HasPresentFiles: true}).Run(cli)
+	})
 }
 
 // startWithPresentFiles applies a project.Refresh to some VMs, and then calls start for those of each service, except
@@ -165,7 +168,10 @@ func (c *Cmd) startWithPresentFiles(cli *cmdclient.Client, vms []*blixardv1.VM, 
 	if err := inTurn(cli, byService(vms), start); err != nil {
 		return err
 	}
-	return refresh.Check(cli)
+	if outdated := refresh.Check(cli, "blixard compose up -d"); outdated != nil {
+		return outdated
+	}
+	return nil
 }
 
 // addToRefresh adds the files of one service. Another checkout may have other files, so only that of the last deploy is used.
@@ -239,20 +245,17 @@ func (c *rmCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	ended, err := vm.JoinPods(cmdclient.Names(slices.DeleteFunc(vms, isAlive)), cli.GetVM)
+	vms = slices.DeleteFunc(vms, isAlive)
+	ended, err := vm.JoinPods(cmdclient.Names(vms), cli.GetVM)
 	if err != nil {
 		return err
 	}
 
 	var rm vm.RmCmd
-	var inPods []string
-	for _, name := range ended {
-		if bootspec.IsContainerName(name) {
-			inPods = append(inPods, name)
-			continue
-		}
-		rm.Names = append(rm.Names, name)
-	}
+	rm.Names = slices.DeleteFunc(slices.Clone(ended), bootspec.IsContainerName)
+	inPods := slices.DeleteFunc(vms, func(container *blixardv1.VM) bool {
+		return !bootspec.IsContainerName(container.Name) || !slices.Contains(ended, container.Name)
+	})
 	if len(rm.Names) == 0 {
 		return c.checkNoneKept(inPods)
 	}
@@ -268,14 +271,20 @@ func (c *rmCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 }
 
 // checkNoneKept returns an error for the containers that stay, because only a whole pod can be deleted.
-func (*rmCmd) checkNoneKept(containers []string) error {
+func (*rmCmd) checkNoneKept(containers []*blixardv1.VM) error {
 	if len(containers) == 0 {
 		return nil
 	}
+
+	// Without the names, the command would also replace the files of all other services.
+	recreate := advice.Blixard("compose", "up", "-d", "--no-deps", "--force-recreate")
+	for _, replicas := range byService(containers) {
+		recreate = recreate.With(serviceOf(replicas[0]))
+	}
 	return &failure.Failure{
 		Code: failure.ExitPartial,
-		What: "cannot delete " + strings.Join(containers, ", "),
+		What: "cannot delete " + strings.Join(cmdclient.Names(containers), ", "),
 		Why:  "a container stays in its pod, with its files",
-		Next: "'blixard compose up -d --force-recreate' replaces those files",
+		Next: recreate.Quoted() + " replaces those files",
 	}
 }

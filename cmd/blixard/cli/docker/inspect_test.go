@@ -20,7 +20,7 @@ func TestInspectShowsProgramAndItsEnd(t *testing.T) {
 			Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Program: &blixardv1.Program{FilePaths: []string{"/srv"}}}}},
 		Status: &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_RUNNING, ChangeTime: timestamppb.New(changed), StartCount: 2, FailureCount: 1},
 	}
-	RecordSource(vm.Annotations, "/srv", "/home/me/site")
+	MountSources.Set(vm.Annotations, "/srv", "/home/me/site")
 	c := newContainer(vm, nil)
 	if c.HostConfig.Memory != 512<<20 || c.State.Health != nil || c.Mounts[0].Source != "/home/me/site" || len(c.Config.Labels) > 0 {
 		t.Errorf("got %+v", c)

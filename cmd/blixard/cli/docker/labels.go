@@ -29,32 +29,51 @@ type labeled interface {
 func labelsOf(item labeled) map[string]string {
 	labels := map[string]string{}
 	maps.Copy(labels, item.GetAnnotations())
-	delete(labels, sourcesKey)
+	delete(labels, string(MountSources))
+	delete(labels, string(MountSeals))
 	maps.Copy(labels, item.GetLabels())
 	return labels
 }
 
-// sourcesKey is the annotation with the local paths of uploaded mounts, because a spec has only their digests.
-const sourcesKey = "blixard/mount-sources"
+// A MountAnnotation is an annotation with a text for each uploaded mount, by its mount point.
+type MountAnnotation string
 
-// Sources returns the local paths of uploaded mounts, by their mount points.
-func Sources(annotations map[string]string) map[string]string {
-	var sources map[string]string
-	err := json.Unmarshal([]byte(annotations[sourcesKey]), &sources)
-	if err != nil || sources == nil {
+const (
+	// MountSources has the local paths, because a spec has only the digests.
+	MountSources MountAnnotation = "blixard/mount-sources"
+	// MountSeals has the proofs that a user has chosen those paths: see package draft.
+	MountSeals MountAnnotation = "blixard/mount-seals"
+)
+
+func (key MountAnnotation) all(annotations map[string]string) map[string]string {
+	var texts map[string]string
+	err := json.Unmarshal([]byte(annotations[string(key)]), &texts)
+	if err != nil || texts == nil {
 		return map[string]string{}
 	}
-	return sources
+	return texts
 }
 
-// RecordSource adds a path to the result of Sources, unless the annotations would become too large.
-func RecordSource(annotations map[string]string, mountPoint, source string) {
-	sources := Sources(annotations)
-	sources[mountPoint] = source
+// Get returns the text for a mount point, or "".
+func (key MountAnnotation) Get(annotations map[string]string, mountPoint string) string {
+	return key.all(annotations)[mountPoint]
+}
+
+// Set stores the text for a mount point, unless the annotations would become too large. An empty text removes it.
+func (key MountAnnotation) Set(annotations map[string]string, mountPoint, text string) {
+	texts := key.all(annotations)
+	texts[mountPoint] = text
+	if text == "" {
+		delete(texts, mountPoint)
+	}
+	if len(texts) == 0 {
+		delete(annotations, string(key))
+		return
+	}
 
 	changed := maps.Clone(annotations)
-	changed[sourcesKey], _ = marshal(sources, "") // strings can always be encoded
+	changed[string(key)], _ = marshal(texts, "") // strings can always be encoded
 	if vmspec.ValidateAnnotations("", changed) == nil {
-		annotations[sourcesKey] = changed[sourcesKey]
+		annotations[string(key)] = changed[string(key)]
 	}
 }

@@ -15,6 +15,11 @@ type Misuse struct{ *failure.Failure }
 
 func (m Misuse) Unwrap() error { return m.Failure }
 
+// OwnCode is an error that Docker's command of the same name can't have, so it keeps Blixard's exit code.
+type OwnCode struct{ *failure.Failure }
+
+func (o OwnCode) Unwrap() error { return o.Failure }
+
 // refusal is the reason why some flags or commands don't exist, with the remedy.
 type refusal struct{ names, why, next string }
 

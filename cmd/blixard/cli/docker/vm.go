@@ -198,7 +198,7 @@ func mountsOf(vm *blixardv1.VM) []mount {
 	for _, path := range spec.GetBoot().GetProgram().GetFilePaths() {
 		isListed := slices.ContainsFunc(mounts, func(m mount) bool { return m.Destination == path })
 		if !isListed {
-			mounts = append(mounts, mount{Type: "bind", Source: Sources(vm.Annotations)[path], Destination: path})
+			mounts = append(mounts, mount{Type: "bind", Source: MountSources.Get(vm.Annotations, path), Destination: path})
 		}
 	}
 	return mounts

@@ -31,8 +31,6 @@ type VM struct {
 	ResolveImage   bool
 	DetachPaths    []string
 	ReuseOriginals []string
-	// VolumeBytes has the sizes of missing volumes by their names (default NewVolumeBytes).
-	VolumeBytes map[string]uint64
 
 	// DryRun keeps Prepare from sending a flake.
 	DryRun       bool
@@ -46,6 +44,8 @@ type VM struct {
 	dir string // the base of relative paths; empty for the working directory
 	// evaluated is the flake from which the spec has its system, or nil if that is not known.
 	evaluated *blixardv1.Flake
+	// uploads are the results of MountUpload.
+	uploads []localUpload
 }
 
 // NewVolumeBytes is the default size of a volume.

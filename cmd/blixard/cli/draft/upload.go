@@ -27,7 +27,15 @@ import (
 // once.
 
 // ResolveImages finds every artifact of a draft, uploading what the cluster lacks.
-func (d *VM) ResolveImages(cli *cmdclient.Client) error { return d.resolveImages(cli, ref.upload) }
+func (d *VM) ResolveImages(cli *cmdclient.Client) error {
+	if err := d.resolveImages(cli, ref.upload); err != nil {
+		return err
+	}
+	for _, upload := range d.uploads {
+		d.recordSource(upload)
+	}
+	return nil
+}
 
 // DigestImages is ResolveImages without the uploads.
 func (d *VM) DigestImages(cli *cmdclient.Client) error { return d.resolveImages(cli, ref.digestOnly) }

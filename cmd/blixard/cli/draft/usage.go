@@ -53,12 +53,8 @@ func MeasureDirectory(t *output.Terminal, dir string) (Usage, error) {
 			return err
 		}
 
-		if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
-			id := fileID{device: uint64(st.Dev), inode: st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
-			if linked[id] {
-				return nil
-			}
-			linked[id] = true
+		if !isFirstLink(linked, info) {
+			return nil
 		}
 
 		usage.add(info.Size())
@@ -68,4 +64,17 @@ func MeasureDirectory(t *output.Terminal, dir string) (Usage, error) {
 		return nil
 	})
 	return usage, err
+}
+
+// isFirstLink reports whether a file is not another name for one in linked, and adds the file if it has several names.
+func isFirstLink(linked map[fileID]bool, info fs.FileInfo) bool {
+	st := info.Sys().(*syscall.Stat_t)
+	if st.Nlink <= 1 || info.IsDir() {
+		return true
+	}
+
+	id := fileID{device: uint64(st.Dev), inode: st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
+	isFirst := !linked[id]
+	linked[id] = true
+	return isFirst
 }

@@ -12,21 +12,23 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
-	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/deploy/project"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/compose"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // localMount is a file or a directory of this machine that a VM mounts.
 type localMount struct {
-	source, target  string // absolute, and source has no symbolic links
-	readOnly, isDir bool
+	// All paths are absolute. source is given without its symbolic links.
+	given, source, target string
+	readOnly, isDir       bool
 }
 
 // isLocalPath reports whether the source of a mount is a path, and not the name of a volume.
@@ -54,8 +56,12 @@ func newLocalMount(source, target string, readOnly bool) (localMount, error) {
 	if refusal.Why != "" {
 		return localMount{}, refusal
 	}
+	given, err := filepath.Abs(source)
+	if err != nil {
+		return localMount{}, err
+	}
 	readOnly = readOnly || compose.IsSystemFile(source)
-	return localMount{source: path, target: target, readOnly: readOnly, isDir: info.IsDir()}, nil
+	return localMount{given: given, source: path, target: target, readOnly: readOnly, isDir: info.IsDir()}, nil
 }
 
 // resolveOrCreate returns the absolute path of a file without symbolic links. A missing file is created as a directory.
@@ -78,50 +84,91 @@ func resolveOrCreate(source string) (string, fs.FileInfo, error) {
 	return path, info, err
 }
 
-// addLocalMounts adds local files to a draft. Read-only ones are uploaded. The others are shared if possible, and
-// otherwise become volumes.
+// addLocalMounts adds local files to a draft. Read-only ones are uploaded, and the others are shared.
 func addLocalMounts(cli *cmdclient.Client, d *draft.VM, mounts []localMount) error {
-	var files []*blixardv1.MountedFiles
 	for _, m := range mounts {
-		if !m.readOnly {
-			isShared, err := m.addShareOrVolume(cli, d)
-			if err != nil {
-				return err
-			}
-			if isShared {
-				continue
-			}
+		if err := m.checkTargetIsFree(d); err != nil {
+			return err
 		}
-
-		// An existing volume needs the files, too: its first VM may have failed before it was filled.
-		source := d.Refer("--volume", m.source, draft.Files)
-		files = append(files, &blixardv1.MountedFiles{Source: source, MountPoint: m.target})
-		docker.RecordSource(d.Annotations, m.target, m.source)
+		if m.readOnly {
+			d.MountUpload(m.given, m.source, m.target)
+			continue
+		}
+		if err := m.addShare(cli, d); err != nil {
+			return err
+		}
 	}
-
-	image := d.Spec.GetImage()
-	image.Files = append(image.Files, files...)
 	return nil
 }
 
-// addShareOrVolume gives a draft a live share for a writable mount, or a volume if that is not possible.
-func (m localMount) addShareOrVolume(cli *cmdclient.Client, d *draft.VM) (isShared bool, _ error) {
+// checkTargetIsFree returns an error if a volume has the mount point. The guest would see its files instead of an upload.
+func (m localMount) checkTargetIsFree(d *draft.VM) error {
+	i := slices.IndexFunc(d.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool { return mount.MountPoint == m.target })
+	if i < 0 {
+		return nil
+	}
+
+	volume := d.Spec.Volumes[i].Volume
+	refusal := &failure.Failure{
+		Code: failure.ExitConflict,
+		What: output.OneLine("cannot mount " + m.source + " at " + m.target),
+		Why:  "the volume " + volume + " is mounted there",
+		Next: "leave out the mount to use the volume's files, or choose another path in the guest",
+	}
+	if findMount(d.Existing.GetSpec().GetVolumes(), volume) != nil {
+		refusal.Next += "; --detach-volume " + volume + " frees the path, and keeps the volume"
+	}
+	return refusal
+}
+
+// addShare gives a draft a live share for a writable mount. A copy is no substitute, because the VM would miss later
+// edits, and the user its results.
+func (m localMount) addShare(cli *cmdclient.Client, d *draft.VM) error {
+	if err := m.checkCopies(cli); err != nil {
+		return err
+	}
+
 	share := &blixardv1.Share{
 		Tag:        unusedName(d, "local-"),
 		Source:     m.source,
 		MountPoint: m.target,
 		User:       strconv.Itoa(os.Geteuid()),
 	}
-	whyNot, err := draft.WhyNotShared(cli, d, share)
+	whyNot, err := draft.WhyNotShareable(cli, d, share)
 	if err != nil {
-		return false, err
+		return err
 	}
 	if whyNot != "" {
-		return false, m.addVolume(cli, d, share.Tag, whyNot)
+		return m.refuseShare(whyNot, "run the command as an admin on a host that has the files, without --server and --context")
+	}
+	if d.Spec.Copies > 1 || d.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		return m.refuseShare("the VM is meant to survive its host, but only this machine has the files", "use --copies 1 and --on-host-loss wait")
 	}
 
 	d.Spec.Shares = append(d.Spec.Shares, share)
-	return true, nil
+	return nil
+}
+
+// refuseShare returns the error for a path that can't be live. toShare is the step that would make it possible.
+func (m localMount) refuseShare(why, toShare string) error {
+	ways := []string{"add :ro to upload a copy, if the VM only reads"}
+	if m.isDir {
+		ways = append(ways, fmt.Sprintf("or copy the files into a new volume with %s, use %s, and fetch the results with %s",
+			advice.Blixard("volume", "import", "NAME", m.source).Quoted(), m.flagFor("NAME"), advice.Blixard("volume", "export", "NAME", "DIR").Quoted()))
+	}
+	ways = append(ways, "or, for a live share, "+toShare)
+
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: output.OneLine("cannot share " + m.source + " with the VM"),
+		Why:  why,
+		Next: strings.Join(ways, project.NextLine),
+	}
+}
+
+// flagFor returns the flag that mounts a volume in place of the local files.
+func (m localMount) flagFor(volume string) string {
+	return advice.Command{"-v", volume + ":" + m.target}.Quoted()
 }
 
 // removeLocalMount removes the share or the uploaded files at a path, so that an update can replace them.
@@ -141,12 +188,11 @@ func (f *SpecFlags) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly 
 		}
 	}
 
-	sources := docker.Sources(other.Annotations)
 	for _, files := range other.Spec.GetImage().GetFiles() {
 		if f.isFreePath(d, files.MountPoint) {
 			image := d.Spec.GetImage()
 			image.Files = append(image.Files, files)
-			docker.RecordSource(d.Annotations, files.MountPoint, sources[files.MountPoint])
+			d.InheritSource(other, files.MountPoint)
 		}
 	}
 }
@@ -170,69 +216,46 @@ func isClosedShare(cli *cmdclient.Client, share *blixardv1.Share) bool {
 	return !isOwnerOrRoot || !usesSocket
 }
 
-// addVolume gives a draft the volume for a directory that can't be shared, and tells the user.
-func (m localMount) addVolume(cli *cmdclient.Client, d *draft.VM, disk, why string) error {
-	if !m.isDir {
-		return &failure.Failure{
-			Code: failure.ExitConflict,
-			What: "cannot share the file " + m.source,
-			Why:  why,
-			Next: "add :ro to upload the file, or mount its directory",
-		}
-	}
-
-	name := m.volumeName()
-	var outcome string
-	_, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: name})
-	switch {
-	case err == nil:
-		outcome = fmt.Sprintf("The volume %s has the files from an earlier run, without your later edits; 'blixard volume delete %[1]s' discards them.", name)
-	case connect.CodeOf(err) == connect.CodeNotFound:
-		if err := m.warnOfOtherVolumes(cli); err != nil {
-			return err
-		}
-		usage, err := draft.MeasureDirectory(cli.Terminal, m.source)
-		if err != nil {
-			return fmt.Errorf("measure %s: %w", m.source, err)
-		}
-		if d.VolumeBytes == nil {
-			d.VolumeBytes = map[string]uint64{}
-		}
-		d.VolumeBytes[name] = usage.VolumeBytes()
-		outcome = fmt.Sprintf("The directory is copied into the volume %s once. Later changes are not copied in either direction.", name)
-	default:
-		return err
-	}
-	fmt.Fprintf(cli.Err, "%s can't be shared: %s.\n%s\n", m.source, why, outcome)
-
-	if old := findMount(d.Spec.Volumes, name); old.GetMountPoint() == m.target { // an update has repeated the flag
-		return nil
-	}
-	d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: m.target})
-	return nil
-}
-
-// warnOfOtherVolumes names the volumes that clients with other host names have got for the same path. Only the user can
-// tell a renamed machine, whose data are in such a volume, from another machine with unrelated files.
-func (m localMount) warnOfOtherVolumes(cli *cmdclient.Client) error {
-	const stale = false
-	all, err := cli.ListVolumes(stale)
+// checkCopies returns an error if 'run' of 0.1.0 has copied the directory into a volume, because the earlier runs have
+// written only there. Other volumes with versions of the files cause a warning: their names don't show whether they are
+// from this machine, and a tool may be meant to work on the local files of a project.
+func (m localMount) checkCopies(cli *cmdclient.Client) error {
+	all, err := cli.ListVolumes(freshRead)
 	if err != nil {
 		return err
 	}
 
 	for _, volume := range all.Volumes {
-		if strings.HasPrefix(volume.Name, m.volumePrefix()) {
+		copied := project.CopiedDirectory(volume)
+		switch {
+		case volume.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
+		case volume.Name == m.volumeName():
+			return &failure.Failure{
+				Code: failure.ExitConflict,
+				What: output.OneLine("cannot share " + m.source + " with the VM"),
+				Why:  "an earlier run has copied the directory into the volume " + volume.Name + ", which may have newer data",
+				Next: "use " + m.flagFor(volume.Name) + " to continue with the volume" + project.NextLine + "or " + mergeAdvice(volume.Name),
+			}
+		case strings.HasPrefix(volume.Name, m.volumePrefix()):
 			fmt.Fprintf(cli.Err, "Warning: the volume %s is from the same path on a client with another host name, and may have newer data. "+
-				"To continue with those, use '-v %[1]s:%[2]s' instead.\n", volume.Name, m.target)
+				"To continue with those, use %s instead.\n", volume.Name, m.flagFor(volume.Name))
+		case copied != "" && bootspec.Overlap(copied, m.source):
+			fmt.Fprintf(cli.Err, "Warning: the VM gets the local files, but the volume %s has its own version of %s.\n", volume.Name, output.OneLine(copied))
 		}
 	}
 	return nil
 }
 
+// mergeAdvice returns the steps that give up a volume in favour of the local directory from which it was filled.
+func mergeAdvice(volume string) string {
+	return fmt.Sprintf("run %s, merge those files into your directory, and then run %s",
+		advice.Blixard("volume", "export", volume, "DIR").Quoted(), advice.Blixard("volume", "delete", volume).Quoted())
+}
+
 var notAlphanumeric = regexp.MustCompile(`[^a-z0-9]+`)
 
-// volumeName returns local-BASE-PATH-MACHINE, with hashes of the path and of this machine's host name.
+// volumeName returns the name that 0.1.0 gave the volume for a directory: local-BASE-PATH-MACHINE, with hashes
+// of the path and of this machine's host name.
 func (m localMount) volumeName() string {
 	machine, _ := os.Hostname() // without it, the path alone decides
 	return fmt.Sprintf("%s%.4x", m.volumePrefix(), sha256.Sum256([]byte(machine)))

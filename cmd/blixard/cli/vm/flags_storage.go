@@ -303,7 +303,7 @@ func (f *SpecFlags) addVolumesOfVMs(cli *cmdclient.Client, d *draft.VM) error {
 		}
 
 		for _, mount := range other.EffectiveSpec.Volumes {
-			if mount.MountPoint != "" && !hasVolumeAt(d.Spec, mount.MountPoint) {
+			if f.isFreePath(d, mount.MountPoint) {
 				mount.Disk = unusedName(d, "other-")
 				mount.ReadOnly = mount.ReadOnly || readOnly
 				d.Spec.Volumes = append(d.Spec.Volumes, mount)

@@ -28,6 +28,9 @@ type StartCmd struct {
 	Attach      bool     `short:"a" help:"Show the output of the program, and exit with its exit code."`
 	Interactive bool     `short:"i" help:"Also send standard input to the program."`
 	NewDisks    []string `placeholder:"DISK" help:"Give up these missing disks, and start with new ones. Asks first."`
+
+	// HasPresentFiles means that the caller has renewed the uploads.
+	HasPresentFiles bool `kong:"-"`
 }
 
 func (*StartCmd) LocalNode() cmdclient.Demand {
@@ -43,16 +46,20 @@ func (c *StartCmd) Run(cli *cmdclient.Client) error {
 		}
 	}
 
+	uploads := renewal{cli: cli, isDone: c.HasPresentFiles}
 	if c.Attach || c.Interactive {
-		return c.startAttached(cli)
+		return uploads.finish(c.startAttached(cli, &uploads))
 	}
 
 	several := len(c.Names) > 1
 	order := cmdclient.NewStartOrder(cli.Context(), cli.API, c.Names)
-	return cli.ChangeAll(order.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+	err := cli.ChangeAll(order.Names, nil, func(id, name string) (*cmdclient.Change, error) {
 		old, err := cli.GetVM(name)
 		if err != nil {
 			return nil, err
+		}
+		if docker.HasEnded(old) {
+			uploads.renew(old)
 		}
 
 		awaitClient := docker.HasEnded(old) && !order.MayBeAwaited(name) && canAwaitProgram(cli, old)
@@ -62,6 +69,7 @@ func (c *StartCmd) Run(cli *cmdclient.Client) error {
 		}
 		return startChange(cli, "start", vm, several, awaitClient), nil
 	})
+	return uploads.finish(err)
 }
 
 // start requests the start of a VM. A VM of 'blixard create' stays stopped if no host can run it.
@@ -150,7 +158,7 @@ func stopUnlessPlaced(cli *cmdclient.Client, old, vm *blixardv1.VM) error {
 	return refusal
 }
 
-func (c *StartCmd) startAttached(cli *cmdclient.Client) error {
+func (c *StartCmd) startAttached(cli *cmdclient.Client, uploads *renewal) error {
 	if len(c.Names) > 1 {
 		return failure.Usagef("--attach and --interactive require exactly one name")
 	}
@@ -167,6 +175,7 @@ func (c *StartCmd) startAttached(cli *cmdclient.Client) error {
 	}
 
 	if docker.HasEnded(vm) {
+		uploads.renew(vm)
 		awaitClient := !bootspec.IsContainerName(vm.Name)
 		ended := vm
 		err := cli.RunChange(func(id string) (err error) {
@@ -294,18 +303,27 @@ func stopVM(cli *cmdclient.Client, request *blixardv1.StopVMRequest) (*blixardv1
 type RestartCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	GraceFlag
+
+	// HasPresentFiles means that the caller has renewed the uploads.
+	HasPresentFiles bool `kong:"-"`
 }
 
 func (c *RestartCmd) Run(cli *cmdclient.Client) error {
 	order := cmdclient.NewStartOrder(cli.Context(), cli.API, c.Names)
-	return cli.ChangeAll(order.Names, nil, func(id, name string) (*cmdclient.Change, error) { return c.restart(cli, order, id, name) })
+	uploads := renewal{cli: cli, isDone: c.HasPresentFiles}
+	err := cli.ChangeAll(order.Names, nil, func(id, name string) (*cmdclient.Change, error) {
+		old, err := cli.GetVM(name)
+		if err != nil {
+			return nil, err
+		}
+		uploads.renew(old)
+		return c.restart(cli, order, id, old)
+	})
+	return uploads.finish(err)
 }
 
-func (c *RestartCmd) restart(cli *cmdclient.Client, order cmdclient.StartOrder, requestID, name string) (*cmdclient.Change, error) {
-	old, err := cli.GetVM(name)
-	if err != nil {
-		return nil, err
-	}
+func (c *RestartCmd) restart(cli *cmdclient.Client, order cmdclient.StartOrder, requestID string, old *blixardv1.VM) (*cmdclient.Change, error) {
+	name := old.Name
 	waitsForHost := old.Status.Node == "" && !docker.HasEnded(old)
 	awaitClient := !waitsForHost && !order.MayBeAwaited(name) && canAwaitProgram(cli, old)
 

@@ -71,7 +71,7 @@ func TestRestartWithoutHostStopsOnlyVMThatHadEnded(t *testing.T) {
 		}
 		command := &RestartCmd{Names: []string{"web"}}
 
-		_, err := command.restart(cli, cmdclient.StartOrder{Names: command.Names}, "request", "web")
+		_, err := command.restart(cli, cmdclient.StartOrder{Names: command.Names}, "request", cluster.vm())
 		if cluster.hasStopped != c.wantStop {
 			t.Errorf("%s: the VM was stopped: %t, want %t (%v)", c.name, cluster.hasStopped, c.wantStop, err)
 		}

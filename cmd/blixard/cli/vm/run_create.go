@@ -27,8 +27,7 @@ type creation struct {
 // createVolumes creates the missing volumes that a draft mounts.
 func (c *creation) createVolumes(cli *cmdclient.Client, d *draft.VM) error {
 	for _, name := range mountedVolumes(d) {
-		size := cmp.Or(d.VolumeBytes[name], draft.NewVolumeBytes)
-		request := &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: size}}
+		request := &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}}
 		volume, err := cli.API.Volume.CreateVolume(cli.Context(), request)
 		if connect.CodeOf(err) == connect.CodeAlreadyExists {
 			continue

@@ -216,8 +216,8 @@ func checkVolumeIsUnused(cli *cmdclient.Client, name string, share *blixardv1.Sh
 	if volume.Status.Phase != blixardv1.VolumePhase_VOLUME_PHASE_WAITING {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
-			What: "the volume " + volume.Name + " already has an earlier version of " + share.Source,
-			Next: "'blixard volume delete " + volume.Name + "' discards that version",
+			What: "the volume " + volume.Name + " already has its own version of " + share.Source,
+			Next: mergeAdvice(volume.Name),
 		}
 	}
 	return nil

@@ -80,7 +80,12 @@ func (c *updateCmd) Run(cli *cmdclient.Client) error {
 	if err := c.completeUpdate(cli, d); err != nil {
 		return err
 	}
-	return withVolumes(cli, d, c.DryRun, func() error { return c.updateAll(cli, []*draft.VM{d}) })
+
+	uploads := renewal{cli: cli}
+	if c.Now && !c.DryRun {
+		uploads.renewDraft(d)
+	}
+	return uploads.finish(withVolumes(cli, d, c.DryRun, func() error { return c.updateAll(cli, []*draft.VM{d}) }))
 }
 
 // requireWholeSpec returns the right that a user lacks who has read a spec with hidden values. The update would
@@ -290,7 +295,8 @@ func (c *updateCmd) prepare(cli *cmdclient.Client, d *draft.VM) error {
 		return err
 	}
 	d.Existing = vm
-	d.Annotations = vm.Annotations // a file has none
+	d.Annotations = maps.Clone(vm.Annotations) // a file has none
+	d.ForgetReplacedSources()
 	return c.completeUpdate(cli, d)
 }
 

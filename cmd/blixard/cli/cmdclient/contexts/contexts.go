@@ -24,6 +24,7 @@ import (
 //	NAME/login.json  see Login
 //	NAME/*.pem       the user's key and certificate
 //	.token-HASH      the servers of an API token, if they have changed since its creation
+//	.seal-key        see SealKey
 type Store string
 
 // Login is what a context has besides its credentials.

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"strings"
 )
 
 // A baseline has the local files of a directory as they were when they last reached its volume.
@@ -50,6 +51,11 @@ func (b baseline) completeFrom(present contents) {
 			b.Files[name] = present[name]
 		}
 	}
+}
+
+// folds reports whether an entry is at the depth where it may stand for a whole directory.
+func (b baseline) folds(name string) bool {
+	return name == "." || strings.Count(name, "/")+1 >= b.Depth
 }
 
 func (b baseline) fits() bool {

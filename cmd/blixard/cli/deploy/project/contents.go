@@ -1,9 +1,7 @@
 package project
 
 import (
-	"archive/tar"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -42,13 +40,18 @@ func (c contents) has(name string) bool { return c[name] != fingerprint{} }
 
 func shortHash(text string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(text))) }
 
-func hashContent(content io.Reader, info fs.FileInfo) (fingerprint, error) {
+// hashContent returns the fingerprint of a regular file. Its rest stays unknown if needsRest rejects the head.
+func hashContent(content io.Reader, info fs.FileInfo, needsRest func(head string) bool) (fingerprint, error) {
 	hash := sha256.New()
 	fmt.Fprintln(hash, "file", info.Size())
 	if _, err := io.Copy(hash, io.LimitReader(content, headBytes)); err != nil {
 		return fingerprint{}, err
 	}
 	f := fingerprint{head: fmt.Sprintf("%.8x", hash.Sum(nil))}
+	if !needsRest(f.head) {
+		f.rest = unknownRest
+		return f, nil
+	}
 
 	isExecutable := info.Mode()&0o100 != 0
 	if !isExecutable && info.Size() <= headBytes {
@@ -77,7 +80,7 @@ func hashLocal(name string, info fs.FileInfo) (fingerprint, error) {
 		return fingerprint{}, err
 	}
 	defer f.Close()
-	return hashContent(f, info)
+	return hashContent(f, info, func(string) bool { return true })
 }
 
 // isWithin reports whether a path in a volume is at or below another one. The root is ".".
@@ -113,40 +116,4 @@ func (c contents) fold(depth int) contents {
 		folded[dir] = sum
 	}
 	return folded
-}
-
-// matchesArchive reports whether an archive of the path top has exactly these files. It stops at the first difference,
-// because a guest can send any amount.
-func (c contents) matchesArchive(top string, archive io.Reader) (bool, error) {
-	inVolume := func(entry string) string {
-		_, below, _ := strings.Cut(entry, "/")
-		return path.Join(top, below)
-	}
-
-	found := contents{}
-	entries := tar.NewReader(archive)
-	for {
-		header, err := entries.Next()
-		if errors.Is(err, io.EOF) {
-			return len(found) == len(c), nil
-		}
-		if err != nil {
-			return false, err
-		}
-
-		name := inVolume(header.Name)
-		switch header.Typeflag {
-		case tar.TypeReg:
-			found[name], err = hashContent(entries, header.FileInfo())
-		case tar.TypeSymlink:
-			found[name] = hashLink(header.Linkname)
-		case tar.TypeLink:
-			found[name] = found[inVolume(header.Linkname)]
-		default:
-			continue
-		}
-		if err != nil || !c.has(name) || found[name] != c[name] {
-			return false, err
-		}
-	}
 }

@@ -30,6 +30,15 @@ func DirectoryAnnotations(directory, subpath string) map[string]string {
 	return annotations
 }
 
+// CopiedDirectory returns the local directory from which a deploy or 'vm unshare' has filled a volume, or "".
+func CopiedDirectory(volume *blixardv1.Volume) string {
+	directory, isCopy := volume.Annotations[rollout.DirectoryAnnotation]
+	if !isCopy {
+		return ""
+	}
+	return specfile.JoinPath(filepath.Dir(rollout.RecordOf(volume.Annotations).Source), directory)
+}
+
 const subpathPrefix = rollout.DirectoryAnnotation + "-part-"
 
 // storage is what a cluster has of local directories.
@@ -133,13 +142,11 @@ func (m mounter) checkOneVersion(mount specfile.LocalMount, volume localVolume, 
 func (m mounter) checkLocalFiles(mount specfile.LocalMount, whole localVolume) error {
 	for _, volume := range m.volumes {
 		isOwn := volume.Project == m.project.Name
-		base := m.project.Dir
-		if !isOwn {
-			base = filepath.Dir(rollout.RecordOf(volume.Annotations).Source)
+		root := CopiedDirectory(volume)
+		if isOwn && root != "" {
+			root = specfile.JoinPath(m.project.Dir, volume.Annotations[rollout.DirectoryAnnotation])
 		}
-		directory, isCopy := volume.Annotations[rollout.DirectoryAnnotation]
-		root := specfile.JoinPath(base, directory)
-		if !isCopy || !bootspec.Overlap(root, whole.root) {
+		if root == "" || !bootspec.Overlap(root, whole.root) {
 			continue
 		}
 

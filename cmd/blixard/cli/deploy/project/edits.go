@@ -4,28 +4,22 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"path"
 	"path/filepath"
 	"slices"
-	"strings"
-	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/guest/archive"
 )
 
 // A directory is copied into its volume only once, because the service writes there afterwards. So a later local edit
@@ -33,7 +27,8 @@ import (
 //
 //	local = baseline    not an edit, whatever the service has written since; a fresh checkout passes
 //	local = guest       the user has sent the edit, and it becomes the baseline
-//	otherwise           the edit is unsent
+//	guest = baseline    the edit is unsent, and a command can send it
+//	otherwise           a conflict: sending the edit would destroy what the service has written
 
 // Edits has the directories of a project that are in volumes. The zero value has none.
 type Edits struct{ dirs []*copiedDirectory }
@@ -51,6 +46,8 @@ type copiedDirectory struct {
 	baseline   baseline
 	// unsent are the entries of the folded contents that differ from the baseline.
 	unsent []string
+	// findings has those of them that the last Verify has compared with a guest.
+	findings map[string]finding
 }
 
 type serviceMount struct {
@@ -145,15 +142,19 @@ func (d *copiedDirectory) isKnown(name string) bool {
 	return isWithin(name, d.top) && !slices.ContainsFunc(d.unreadable, overlaps)
 }
 
-// locate returns a mount that has a path, and the path in its guest. The mount is nil if none has all of it.
-func (d *copiedDirectory) locate(name string) (*serviceMount, string) {
-	file := filepath.Join(d.volume.root, name)
+// locate returns a mount that has all of a path, or nil.
+func (d *copiedDirectory) locate(name string) *serviceMount {
 	for i, mount := range d.mounts {
-		if bootspec.Within(file, []string{mount.Source}) {
-			return &d.mounts[i], path.Join(mount.Target, Subpath(mount.Source, file))
+		if bootspec.Within(filepath.Join(d.volume.root, name), []string{mount.Source}) {
+			return &d.mounts[i]
 		}
 	}
-	return nil, ""
+	return nil
+}
+
+// inGuest returns the path under which a mount has a path of the volume.
+func (d *copiedDirectory) inGuest(mount *serviceMount, name string) string {
+	return path.Join(mount.Target, Subpath(mount.Source, filepath.Join(d.volume.root, name)))
 }
 
 // accept makes the local version of some entries the baseline.
@@ -177,10 +178,12 @@ func (e *Edits) Ignore() {
 	}
 }
 
-// Verify drops the edits that the guests have. running has one VM of each service. An edit stays if no guest answers.
-func (e *Edits) Verify(cli *cmdclient.Client, running map[string]*blixardv1.VM) {
-	const maxMisses = 20 // the command fails anyway, and each call is an event
+// maxMisses limits the comparisons that find an unsent edit. The command fails anyway, and each call is an event.
+const maxMisses = 20
 
+// Verify compares the edits with the files of the guests, and drops those that have arrived. running has one VM of each
+// service. An edit stays if no guest answers.
+func (e *Edits) Verify(cli *cmdclient.Client, running map[string]*blixardv1.VM) {
 	progress := cli.NewProgress()
 	defer progress.Clear()
 
@@ -188,56 +191,53 @@ func (e *Edits) Verify(cli *cmdclient.Client, running map[string]*blixardv1.VM) 
 		for i, mount := range d.mounts {
 			d.mounts[i].vm = cmp.Or(running[mount.service].GetName(), mount.vm)
 		}
-
-		var arrived []string
-		for checked, name := range d.unsent {
-			if checked-len(arrived) >= maxMisses {
-				break
+		d.verify(func(mount *serviceMount, name string) guestReader {
+			if !d.runsWith(running[mount.service], mount) {
+				return nil
 			}
-			mount, inGuest := d.locate(name)
-			if mount == nil || running[mount.service].GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING {
-				continue
-			}
-
 			progress.Set("comparing %s with the files of %s", output.OneLine(d.shown(name)), mount.vm)
-			isSame, err := guestHas(cli.CommandContext(), cli, mount.vm, inGuest, name, d.local.below(name))
-			if err != nil { // each further call could wait as long
-				break
-			}
-			if isSame {
-				arrived = append(arrived, name)
-			}
-		}
-		d.accept(arrived)
+			return readerOf(cli, mount.vm)
+		})
 	}
 }
 
-// guestHas reports whether a path in a guest has exactly some files. name is that path in the volume.
-func guestHas(ctx context.Context, cli *cmdclient.Client, vm, inGuest, name string, files contents) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-
-	in := archive.Pipe(func(w io.Writer) error {
-		stream, err := cli.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: vm, Path: inGuest})
-		if err != nil {
-			return err
-		}
-		defer stream.Close()
-		for stream.Receive() {
-			if _, err := w.Write(stream.Msg().GetData()); err != nil {
-				return err
-			}
-		}
-		return stream.Err()
-	})
-	defer in.Close()
-
-	isSame, err := files.matchesArchive(name, in)
-	if connect.CodeOf(err) == connect.CodeFailedPrecondition { // the agent passes on only the text of an errno
-		isMissing := strings.Contains(err.Error(), syscall.ENOENT.Error())
-		return isMissing && len(files) == 0, nil
+// runsWith reports whether a VM runs, and has the volume at the path of a mount. A deploy may be about to change that path.
+func (d *copiedDirectory) runsWith(vm *blixardv1.VM, mount *serviceMount) bool {
+	isMount := func(other *blixardv1.VolumeMount) bool {
+		return other.Volume == d.volume.name && other.MountPoint == mount.Target && other.Subpath == Subpath(d.volume.root, mount.Source)
 	}
-	return isSame, err
+	return vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && slices.ContainsFunc(vm.Spec.Volumes, isMount)
+}
+
+// verify is Verify for one directory. guestFor returns the guest in which an entry is compared, or nil.
+func (d *copiedDirectory) verify(guestFor func(mount *serviceMount, name string) guestReader) {
+	present := d.local.fold(d.baseline.Depth)
+	d.findings = map[string]finding{}
+
+	var accepted []string
+	for checked, name := range d.unsent {
+		if checked-len(accepted) >= maxMisses {
+			break
+		}
+		mount := d.locate(name)
+		if mount == nil {
+			continue
+		}
+		read := guestFor(mount, name)
+		if read == nil {
+			continue
+		}
+
+		found, err := d.examine(read, mount, name, present[name])
+		if err != nil && connect.CodeOf(err) != connect.CodeFailedPrecondition { // each further call could wait as long
+			break
+		}
+		d.findings[name] = found
+		if found.verdict == arrived {
+			accepted = append(accepted, name)
+		}
+	}
+	d.accept(accepted)
 }
 
 // Record stores the baselines that have changed. A new volume gets its first one when it is created.
@@ -264,68 +264,6 @@ func (e *Edits) Record(ctx context.Context, cli *cmdclient.Client) error {
 	return errors.Join(errs...)
 }
 
-// Err returns the failure for the unsent edits, with the commands that send them, or nil.
-func (e *Edits) Err() *failure.Failure {
-	const maxShown = 5
-
-	var names, steps, services []string
-	for _, d := range e.dirs {
-		for _, name := range d.unsent {
-			names = append(names, d.shown(name))
-			if len(steps) >= maxShown {
-				continue
-			}
-			if step := output.OneLine(d.remedy(name)); !slices.Contains(steps, step) {
-				steps = append(steps, step)
-			}
-			services = append(services, d.mounts[0].service)
-		}
-	}
-	if len(names) == 0 {
-		return nil
-	}
-
-	edited := strings.Join(names[:min(len(names), maxShown)], ", ")
-	if len(names) > maxShown {
-		edited += fmt.Sprintf(" and %d more", len(names)-maxShown)
-	}
-	steps = append(steps, "or deploy once with --ignore-edits, if the service doesn't need them")
-	return &failure.Failure{
-		Code: failure.ExitPartial,
-		What: output.OneLine("your edits of " + edited + " have not reached " + strings.Join(slices.Compact(services), ", ")),
-		Why:  "a writable directory is copied into its volume only once; only a running service shows that you have sent an edit",
-		Next: strings.Join(steps, NextLine),
-	}
-}
-
 func (d *copiedDirectory) shown(name string) string {
 	return d.project.Relative(filepath.Join(d.volume.root, name))
-}
-
-// remedy returns the step that sends an edit.
-func (d *copiedDirectory) remedy(name string) string {
-	mount, inGuest := d.locate(name)
-	if mount == nil || mount.ReadOnly {
-		return fmt.Sprintf("stop the service, and replace all its files with 'blixard volume import %s %s --replace'", d.volume.name, quote(d.volume.root))
-	}
-
-	switch {
-	case len(d.local.below(name)) == 0:
-		return "blixard exec " + mount.vm + " -- rm -r " + quote(inGuest)
-	case !d.local.has(name): // a copy of the whole directory could overwrite newer data of the service
-		return fmt.Sprintf("send the files that you have edited in %s with 'blixard cp'", d.shown(name))
-	}
-
-	// cp creates no parents, so a new directory is copied as a whole.
-	file := filepath.Join(d.volume.root, name)
-	source := file
-	for dir := path.Dir(name); len(d.baseline.Files.below(dir)) == 0; dir = path.Dir(dir) {
-		file = filepath.Dir(file)
-		if !strings.HasPrefix(file, mount.Source+"/") {
-			break
-		}
-		source = file + "/."
-		inGuest = path.Dir(inGuest)
-	}
-	return "blixard cp -a " + quote(source) + " " + quote(mount.vm+":"+inGuest)
 }

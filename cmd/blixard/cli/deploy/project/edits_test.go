@@ -1,10 +1,12 @@
 package project
 
 import (
-	"bytes"
 	"fmt"
+	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -55,25 +57,59 @@ func compareWithAnnotation(root, annotation string) *copiedDirectory {
 	return d
 }
 
+// verifyWith compares the edits with a guest whose /conf is a local directory, and returns their failure as text.
+func verifyWith(d *copiedDirectory, guestRoot string) string {
+	d.verify(func(*serviceMount, string) guestReader {
+		if guestRoot == "" {
+			return nil
+		}
+		return func(inGuest string) io.ReadCloser {
+			return archive.Pipe(func(w io.Writer) error { return archive.Pack(w, guestRoot+strings.TrimPrefix(inGuest, "/conf"), false, nil) })
+		}
+	})
+
+	f := (&Edits{dirs: []*copiedDirectory{d}}).Err()
+	if f == nil {
+		return ""
+	}
+	return strings.ReplaceAll(f.Why+NextLine+f.Next, d.volume.root, "ROOT")
+}
+
+// writesIn returns the commands of a failure that change the files of the guest.
+func writesIn(text string) string {
+	return strings.Join(regexp.MustCompile(`blixard (cp -a|exec) .*`).FindAllString(text, -1), "; ")
+}
+
+type tree = map[string]string
+
+// with returns the files with some others. The content "-" removes a file.
+func with(original, changes tree) tree {
+	all := maps.Clone(original)
+	maps.Copy(all, changes)
+	maps.DeleteFunc(all, func(_, content string) bool { return content == "-" })
+	return all
+}
+
 func TestEditsAreFoundByContent(t *testing.T) {
-	type files = map[string]string
-	original := files{"a": "one", "sub/b": "two"}
+	original := tree{"a": "one", "sub/b": "two"}
 	for name, c := range map[string]struct {
-		files          files
+		files          tree
 		isOtherMachine bool
 		want           string
 	}{
 		"a fresh checkout":                {files: original},
-		"a checkout without ignored ones": {files: files{"a": "one"}, isOtherMachine: true},
+		"a checkout without ignored ones": {files: tree{"a": "one"}, isOtherMachine: true},
 		"a deleted directory":             {},
-		"an edit of the same size":        {files: files{"a": "uno", "sub/b": "two"}, want: "blixard cp -a ROOT/a app:/conf/a"},
-		"an edit in another checkout":     {files: files{"a": "uno"}, isOtherMachine: true, want: "blixard cp -a ROOT/a app:/conf/a"},
-		"a new file":                      {files: files{"a": "one", "sub/b": "two", "sub/c": ""}, want: "blixard cp -a ROOT/sub/c app:/conf/sub/c"},
-		"a new directory":                 {files: files{"a": "one", "sub/b": "two", "x/y/z": ""}, want: "blixard cp -a ROOT/x/. app:/conf/x"},
-		"a deleted file":                  {files: files{"a": "one"}, want: "blixard exec app -- rm -r /conf/sub/b"},
+		"an edit of the same size":        {files: tree{"a": "uno", "sub/b": "two"}, want: "blixard cp -a ROOT/a app:/conf/a"},
+		"an edit in another checkout":     {files: tree{"a": "uno"}, isOtherMachine: true, want: "blixard cp -a ROOT/a app:/conf/a"},
+		"a new file":                      {files: tree{"a": "one", "sub/b": "two", "sub/c": ""}, want: "blixard cp -a ROOT/sub/c app:/conf/sub/c"},
+		"a new directory":                 {files: tree{"a": "one", "sub/b": "two", "x/y/z": ""}, want: "blixard cp -a ROOT/x/. app:/conf/x"},
+		"a deleted file":                  {files: tree{"a": "one"}, want: "blixard exec app -- rm /conf/sub/b"},
 	} {
 		root := t.TempDir() + "/conf"
+		guest := t.TempDir()
 		checkOut(t, root, original)
+		checkOut(t, guest, original)
 		first := compareWith(root, nil)
 		if c.isOtherMachine {
 			root = t.TempDir() + "/conf"
@@ -81,11 +117,7 @@ func TestEditsAreFoundByContent(t *testing.T) {
 		checkOut(t, root, c.files)
 
 		d := compareWith(root, first)
-		var steps []string
-		for _, edit := range d.unsent {
-			steps = append(steps, strings.ReplaceAll(d.remedy(edit), root, "ROOT"))
-		}
-		if got := strings.Join(steps, "; "); got != c.want {
+		if got := writesIn(verifyWith(d, guest)); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 
@@ -93,6 +125,122 @@ func TestEditsAreFoundByContent(t *testing.T) {
 		if again := compareWith(root, d); len(again.unsent) > 0 {
 			t.Errorf("%s: %q remain after they were accepted", name, again.unsent)
 		}
+	}
+}
+
+func TestAdviceWritesOnlyWhereTheGuestHasWhatWasSent(t *testing.T) {
+	small := tree{"conf": "one", "db/shop": "empty", "db/old/log": "log"}
+	folded := with(small, nil)
+	for i := range 1000 {
+		folded[fmt.Sprint("many/", i)] = ""
+	}
+
+	for name, c := range map[string]struct {
+		sent, ours, theirs tree
+		isStopped          bool
+		writes, conflict   string
+	}{
+		"a deleted file that the service has written": {ours: tree{"db/shop": "-"}, theirs: tree{"db/shop": "orders"}, conflict: "db/shop"},
+		"an edited file that the service has written": {ours: tree{"db/shop": "fixed"}, theirs: tree{"db/shop": "orders"}, conflict: "db/shop"},
+		"an edited file that the service has deleted": {ours: tree{"conf": "two"}, theirs: tree{"conf": "-"}, conflict: "conf"},
+		"a new file that the service has created":     {ours: tree{"key": "ours"}, theirs: tree{"key": "theirs"}, conflict: "key"},
+		"a new file in place of a directory":          {ours: tree{"new": "ours"}, theirs: tree{"new/new": "theirs"}, conflict: "new"},
+		"a new directory in place of a file":          {ours: tree{"new/a": "ours"}, theirs: tree{"new": "theirs"}, conflict: "new/a"},
+		"a new file in a directory that is gone":      {ours: tree{"db/old/a": ""}, theirs: tree{"db/old/log": "-"}, conflict: "db/old/a"},
+		"a deleted file that is now a directory":      {ours: tree{"conf": "-"}, theirs: tree{"conf": "-", "conf/a": "theirs"}},
+		"a stopped service":                           {ours: tree{"conf": "two", "db/shop": "-", "new": ""}, isStopped: true},
+		"a new directory that the service has too": {
+			ours: tree{"new/a": "ours", "new/b": "ours"}, theirs: tree{"new/b": "theirs"},
+			writes: "blixard cp -a ROOT/new/a app:/conf/new/a", conflict: "new/b",
+		},
+		"an edit beside a conflict": {
+			ours: tree{"conf": "two", "db/shop": "-"}, theirs: tree{"db/shop": "orders"},
+			writes: "blixard cp -a ROOT/conf app:/conf/conf", conflict: "db/shop",
+		},
+		"a folded directory that is deleted": {
+			sent: folded, ours: tree{"db/shop": "-", "db/old/log": "-"}, writes: "blixard exec app -- rm -r /conf/db",
+		},
+		"a folded directory that is deleted, with a file of the service": {
+			sent: folded, ours: tree{"db/shop": "-", "db/old/log": "-"}, theirs: tree{"db/wal": "orders"}, conflict: "db",
+		},
+		"a folded directory with edits": {
+			sent: folded, ours: tree{"db/old/log": "-", "db/new/a": ""},
+			writes: "blixard exec app -- rm -r /conf/db/old; blixard cp -a ROOT/db/new/. app:/conf/db/new",
+		},
+		"a folded directory with edits on both sides": {
+			sent: folded, ours: tree{"db/new": ""}, theirs: tree{"db/shop": "orders"}, conflict: "db",
+		},
+	} {
+		if c.sent == nil {
+			c.sent = small
+		}
+		root := t.TempDir() + "/conf"
+		checkOut(t, root, c.sent)
+		first := compareWith(root, nil)
+		checkOut(t, root, with(c.sent, c.ours))
+		var guest string
+		if !c.isStopped {
+			guest = t.TempDir()
+			checkOut(t, guest, with(c.sent, c.theirs))
+		}
+
+		text := verifyWith(compareWith(root, first), guest)
+		var conflict string
+		if match := regexp.MustCompile(`^conflict: .* changed conf/(.*?);`).FindStringSubmatch(text); match != nil {
+			conflict = match[1]
+		}
+		if writesIn(text) != c.writes || conflict != c.conflict {
+			t.Errorf("%s: want the writes %q and the conflict %q, got:\n%s", name, c.writes, c.conflict, text)
+		}
+	}
+}
+
+func TestAdviceDoesNotWriteThroughALink(t *testing.T) {
+	root := t.TempDir() + "/conf"
+	guest := t.TempDir()
+	for _, dir := range []string{root, guest} {
+		checkOut(t, dir, tree{"db": "empty"})
+		if err := os.Symlink("db", dir+"/current"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	first := compareWith(root, nil)
+	checkOut(t, root, tree{"db": "empty", "current": "a file"})
+
+	const want = "blixard exec app -- rm /conf/current; blixard cp -a ROOT/current app:/conf/current"
+	if got := writesIn(verifyWith(compareWith(root, first), guest)); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestRecordOfTheFirstReleaseProvesOnlySmallFiles(t *testing.T) {
+	root := t.TempDir() + "/conf"
+	guest := t.TempDir()
+	checkOut(t, root, tree{"large": largeFile("1"), "plain": "one", "stays": ""})
+	stored := compareWith(root, nil).baseline.stored()
+	stored.Rests = nil
+
+	checkOut(t, root, tree{"stays": ""})
+	checkOut(t, guest, tree{"large": largeFile("2"), "plain": "one", "stays": ""})
+	text := verifyWith(compareWithAnnotation(root, stored.String()), guest)
+	if writesIn(text) != "blixard exec app -- rm /conf/plain" || !strings.Contains(text, "have changed conf/large;") {
+		t.Error(text)
+	}
+}
+
+func TestAdviceForAVolumeWithoutWriterBeginsWithAnExport(t *testing.T) {
+	root := t.TempDir() + "/conf"
+	guest := t.TempDir()
+	checkOut(t, root, tree{"a": "one"})
+	first := compareWith(root, nil)
+	checkOut(t, root, tree{"a": "two"})
+	checkOut(t, guest, tree{"a": "one", "db": "orders"})
+
+	d := compareWith(root, first)
+	d.mounts[0].ReadOnly = true
+	text := verifyWith(d, guest)
+	if writesIn(text) != "" || strings.Contains(text, "ROOT") || !strings.Contains(text, "volume export conf DIR") {
+		t.Error(text)
 	}
 }
 
@@ -112,15 +260,8 @@ func TestLargeDirectoryIsComparedByItsParts(t *testing.T) {
 		t.Fatalf("the baseline has %d bytes, and the edits are %q", len(first.baseline.String()), d.unsent)
 	}
 
-	var inGuest bytes.Buffer
-	if err := archive.Pack(&inGuest, root+"/data", false, nil); err != nil {
-		t.Fatal(err)
-	}
-	for version, want := range map[*copiedDirectory]bool{first: false, d: true} {
-		got, err := version.local.below("data").matchesArchive("data", bytes.NewReader(inGuest.Bytes()))
-		if got != want || err != nil {
-			t.Errorf("the comparison with the guest returns %t, %v; want %t", got, err, want)
-		}
+	if text := verifyWith(d, root); text != "" {
+		t.Errorf("a guest with the edit: %s", text)
 	}
 }
 
@@ -148,6 +289,8 @@ func TestLateByteAndExecutableBitAreEdits(t *testing.T) {
 			files[fmt.Sprint("c/", i)] = "row"
 		}
 		checkOut(t, root, files)
+		guest := t.TempDir()
+		checkOut(t, guest, files)
 		first := compareWith(root, nil)
 
 		files["a/large"] = largeFile("2")
@@ -161,17 +304,12 @@ func TestLateByteAndExecutableBitAreEdits(t *testing.T) {
 			t.Errorf("%s: the edits are %q, want %q", name, d.unsent, c.want)
 		}
 
-		for _, edit := range c.want {
-			var inGuest bytes.Buffer
-			if err := archive.Pack(&inGuest, filepath.Join(root, edit), false, nil); err != nil {
-				t.Fatal(err)
-			}
-			for version, want := range map[*copiedDirectory]bool{first: false, d: true} {
-				got, err := version.local.below(edit).matchesArchive(edit, bytes.NewReader(inGuest.Bytes()))
-				if got != want || err != nil {
-					t.Errorf("%s: the comparison of %s with the guest returns %t, %v; want %t", name, edit, got, err, want)
-				}
-			}
+		const want = "blixard cp -a ROOT/a/large app:/conf/a/large; blixard cp -a ROOT/b/script app:/conf/b/script"
+		if got := writesIn(verifyWith(d, guest)); got != want {
+			t.Errorf("%s: a guest without the edits needs %q, want %q", name, got, want)
+		}
+		if text := verifyWith(d, root); text != "" {
+			t.Errorf("%s: a guest with the edits: %s", name, text)
 		}
 	}
 }

@@ -150,6 +150,9 @@ func recordMounts(project *specfile.Project, service *specfile.Service) {
 
 // Refresh collects the present contents of uploads. In Compose, a restart finds the edits of mounted files, but no other change.
 type Refresh struct {
+	// OnlyCompares means that nothing is uploaded or applied, so each changed file counts as outdated.
+	OnlyCompares bool
+
 	// files has the changed uploads by the name of their VM or container.
 	files map[string][]*blixardv1.MountedFiles
 	vms   []*blixardv1.VM // one of those for each VM, as it was listed
@@ -166,9 +169,10 @@ func (r *Refresh) Skip(name, why string) {
 }
 
 // Check returns an error if a service lacks the present content of its mounts. The services must have been started.
-func (r *Refresh) Check(cli *cmdclient.Client) error {
+// next is the advice for outdated uploads.
+func (r *Refresh) Check(cli *cmdclient.Client, next string) *failure.Failure {
 	if len(r.outdated) > 0 {
-		return &failure.Failure{Code: failure.ExitPartial, What: strings.Join(r.outdated, "; "), Next: "blixard compose up -d"}
+		return &failure.Failure{Code: failure.ExitPartial, What: strings.Join(r.outdated, "; "), Next: next}
 	}
 	if r.edits.Err() == nil {
 		return nil
@@ -178,10 +182,7 @@ func (r *Refresh) Check(cli *cmdclient.Client) error {
 		r.deployed[service], _ = cli.GetVM(replica.Name) // without the VM, its edits stay
 	}
 	r.edits.Verify(cli, r.deployed)
-	if unsent := r.edits.Err(); unsent != nil {
-		return unsent
-	}
-	return nil
+	return r.edits.Err()
 }
 
 // Add uploads the files of a service for its replicas. The call completes the spec of the service.
@@ -200,7 +201,11 @@ func (r *Refresh) Add(cli *cmdclient.Client, project *specfile.Project, service 
 		return err
 	}
 	draft.BundleUploads(&service.VM)
-	if err := (&draft.VM{VM: service.VM}).ResolveImages(cli); err != nil {
+	resolve := (*draft.VM).ResolveImages
+	if r.OnlyCompares {
+		resolve = (*draft.VM).DigestImages
+	}
+	if err := resolve(&draft.VM{VM: service.VM}, cli); err != nil {
 		return err
 	}
 
@@ -212,6 +217,11 @@ func (r *Refresh) Add(cli *cmdclient.Client, project *specfile.Project, service 
 			continue
 		}
 		if proto.Equal(image, replica.Spec.GetImage()) {
+			continue
+		}
+
+		if r.OnlyCompares {
+			r.Skip(replica.Name, "this command does not send the edits of a project")
 			continue
 		}
 

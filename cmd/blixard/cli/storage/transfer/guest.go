@@ -229,7 +229,7 @@ func (a *agent) explainExit(code int32, reason string) error {
 	switch code {
 	case abi.ExitVolumeNotEmpty:
 		f.Code = failure.ExitConflict
-		f.Next = "add --replace to delete them, or choose another name"
+		f.Next = "choose another name; or save them with 'blixard volume export " + a.volume + " DIR', and add --replace to delete them"
 	case abi.ExitVolumeFull:
 		f.Why = "the volume is too small for its old and its new files together"
 		f.Next = "add a larger --size"

@@ -240,9 +240,7 @@ func TestRollbacksRepeatNoCompletedJob(t *testing.T) {
 	c.Must("deploy", "-y", dir)
 
 	write("hunter2", "bad")
-	if plan := c.Must("deploy", "--dry-run", dir); !strings.Contains(plan, "argv[1]") || strings.Contains(plan, "hunter") {
-		t.Errorf("the plan shows an argument, or not its change: %s", plan)
-	}
+	c.mustPrint([]string{"seed changed process.argv[1] restart"}, "deploy", "--dry-run", dir)
 	write("hunter2", "two")
 	c.Must("deploy", "-y", dir)
 	c.Must("project", "rollback", "shop", "-y")

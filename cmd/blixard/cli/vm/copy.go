@@ -225,5 +225,5 @@ func (c *CopyCmd) copyToVM(ctx context.Context, cli *cmdclient.Client, from, vm,
 	if len(resp.LeftOut) == 0 {
 		return omissions.Err(output.SocketAdvice)
 	}
-	return omissions.Err("a volume of the VM can store attributes; ACLs need a directory as the source, or an archive from 'tar --xattrs'")
+	return omissions.Err("a volume of the VM stores user attributes; to keep ACLs, copy a directory, or an archive that has extended attributes")
 }

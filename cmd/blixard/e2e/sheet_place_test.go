@@ -6,7 +6,9 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/backuptest"
+	"github.com/blixard/blixard/rpc/backup/sheet"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -48,9 +50,25 @@ func TestRecoverySheetStaysOutOfProjects(t *testing.T) {
 		"the volume":                {"volume", "import", "site", "."},
 		"the VM web":                {"cp", ".", "web:/www"},
 	} {
-		t.Log(c.Fails(failure.ExitConflict, []string{receiver + " would get the recovery sheet"}, args...))
+		if r := c.Run(args...); r.code == 0 || !strings.Contains(r.err, receiver+" would get the recovery sheet") {
+			t.Errorf("%v: %v", args, r)
+		}
 	}
 
 	putFile(t, project+"/.dockerignore", "notes")
 	c.Must("deploy", "--dry-run", "-f", "built.yaml")
+}
+
+func TestFlakeWithRecoverySheetIsRefused(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	dir := c.projectFlake("")
+	content := &blixardv1.RecoverySheet{ClusterId: "c", Target: "/backups", Credentials: &blixardv1.BackupCredentials{Password: "p"}}
+	putFile(t, dir+"/important", string(sheet.Format(content)))
+	c.commit(dir)
+
+	refusal := []string{"the Nix store would get the recovery sheet " + dir + "/important"}
+	c.Fails(failure.ExitConflict, refusal, "deploy", "-y", dir)
+	c.Fails(failure.ExitConflict, refusal, "vm", "create", "web", "--no-wait", "--flake", dir+"#runner")
 }

@@ -52,21 +52,21 @@ services:
       retries: 1
 `)
 	c.Must("deploy", "-y", dir)
-	c.Must("exec", "shop-cache", "touch", "/broken")
+	c.Must("exec", "cache", "touch", "/broken")
 	c.AwaitOutput("wrong password", "events")
 
 	viewer := c.loginWith("viewer")
 	operator := c.loginWith("operator")
 	others := []*Cluster{viewer, operator, c.loginWith("editor")}
-	c.wantOnlyAdminsRead("hunter2", others, "vm get shop-cache", "vm get shop-cache --spec", "vm list -o json", "ps --no-trunc",
-		"inspect shop-cache", "vm history shop-cache -o json", "events", "status -o json")
+	c.wantOnlyAdminsRead("hunter2", others, "vm get cache", "vm get cache --spec", "vm list -o json", "ps --no-trunc",
+		"inspect cache", "vm history cache -o json", "events", "status -o json")
 
 	viewer.Prints([]string{"shop", dir + "/compose.yaml"}, "project", "list")
-	viewer.Prints([]string{"shop-cache"}, "compose", "-p", "shop", "ps")
+	viewer.Prints([]string{"cache"}, "compose", "-p", "shop", "ps")
 	viewer.expectOutput(`^$`, "ps", "-q", "--filter", "label=widget.key=hunter2")
-	c.Prints([]string{"shop-cache"}, "ps", "--filter", "label=widget.key=hunter2")
+	c.Prints([]string{"cache"}, "ps", "--filter", "label=widget.key=hunter2")
 
-	exported := viewer.Must("vm", "get", "shop-cache", "--spec")
+	exported := viewer.Must("vm", "get", "cache", "--spec")
 	if r := c.RunInput(exported, "vm", "update", "-f", "-"); r.code == 0 || !strings.Contains(r.err, "has the value (hidden)") {
 		t.Errorf("the update with a viewer's spec: %v", r)
 	}

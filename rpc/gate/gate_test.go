@@ -129,7 +129,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 			}
 		}
 	}
-	reads := regexp.MustCompile(`^(Get.*|List.*|WaitVM|ExplainVM|StreamVMLogs|ReadStatsHistory|MeasureSpace|PlanNodeDrain|RehearseLoss|CheckFirewalls|EnsureHostKey|[wW]atch|CheckAccess|Login|healthz|metrics)$`)
+	reads := regexp.MustCompile(`^(Get.*|List.*|WaitVM|ExplainVM|StreamVMLogs|ReadStatsHistory|MeasureSpace|ForecastTrash|PlanNodeDrain|RehearseLoss|CheckFirewalls|EnsureHostKey|[wW]atch|CheckAccess|Login|healthz|metrics)$`)
 	for _, p := range openPaths(t, rpctest.LoginAs(t, server, "eve", blixardv1.Role_ROLE_VIEWER), server) {
 		if !reads.MatchString(p) || p == "ListTokens" || p == "ListUsers" {
 			t.Errorf("a viewer may call %s", p)

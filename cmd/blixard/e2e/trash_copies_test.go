@@ -208,8 +208,9 @@ func TestEachDeletionOfAVMAsksIfTheTrashCannotKeepItsData(t *testing.T) {
 	// The shortage begins when the disk shrinks to 400 MiB.
 	orPanic(0, syscall.Mount("tmpfs", c.Node(1).DataDir, "tmpfs", syscall.MS_REMOUNT, "size=400m"))
 	leaveFree(c.Node(1), 10)
-	for _, command := range [][]string{{"vm", "delete", "db"}, {"rm", "-f", "db"}, {"project", "delete", "--volumes", dir}} {
-		c.Fails(failure.ExitConflict, []string{"The trash can't keep db/directory"}, command...)
-	}
+	warning := []string{"The trash can't keep db/directory"}
+	c.Fails(failure.ExitConflict, warning, "vm", "delete", "db")
+	c.Fails(failure.ExitError, warning, "rm", "-f", "db") // as Docker's
+	c.Fails(failure.ExitConflict, warning, "project", "delete", "--volumes", dir)
 	c.Must("vm", "delete", "db", "--purge")
 }

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -86,6 +87,10 @@ func TestAdviceKeepsWhatTheServiceHasWritten(t *testing.T) {
 		t.Errorf("the advised copy of the service's version has %q", saved)
 	}
 	c.Fails(failure.ExitPartial, []string{"edits of data/keys/a, data/log, data/shop.db have", conflicts}, "deploy", dir)
+
+	if r := c.Run("compose", "-f", dir+"/compose.yaml", "run", "db", "true"); r.code != 0 || !strings.Contains(r.err, "data/shop.db have not reached db") {
+		t.Errorf("a one-off command does not report the edits: %v", r)
+	}
 
 	t.Log("nothing is advised for the files of a stopped service")
 	c.Must("stop", "db")

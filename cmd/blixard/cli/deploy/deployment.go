@@ -141,6 +141,11 @@ func (d *deployment) propose(confirmed *blixardv1.DeployPlan) (proposal, error) 
 
 	p := d.describe(plan)
 	onlyRunsCommand := plan.Project.OneOff != nil && !p.description.Changes && len(p.description.Warnings) == 0
+
+	// The plan would have this as a note. A refusal would stop the jobs of each checkout that is older than the deploy.
+	if unsent := d.src.edits.Err(); unsent != nil && onlyRunsCommand && confirmed == nil {
+		fmt.Fprintf(d.cli.Err, "Warning: the command gets the files of the volumes: %s. 'blixard deploy' shows how to send them.\n", unsent.What)
+	}
 	if proto.Equal(p.description, confirmed) || onlyRunsCommand {
 		return p, nil
 	}

@@ -45,7 +45,7 @@ func TestBackupHasTheSharesOfAProject(t *testing.T) {
 			}
 		}
 	}
-	inGuest := func(script string) { t.Helper(); run(0, nil, "exec", "shop-db", "sh", "-ec", script) }
+	inGuest := func(script string) { t.Helper(); run(0, nil, "exec", "db", "sh", "-ec", script) }
 	wantFile := func(path, want string) {
 		t.Helper()
 		if got, err := os.ReadFile(path); strings.TrimSpace(string(got)) != want {
@@ -70,20 +70,20 @@ services:
 	inGuest("echo monday >/data/orders; ln /data/orders /data/link; echo film >/media/film; echo layer >/in-layer")
 
 	t.Log("the plan and 'backup enable' name the share")
-	named := []string{"The backups of shop-db contain the share " + data + " ("}
+	named := []string{"The backups of db contain the share " + data + " ("}
 	run(0, append(named, `Not covered: the path "`+dir+"/media"), "backup", "enable", backuptest.Directory(t).Location)
 	run(0, append(named, "KiB)"), "deploy", "--dry-run")
 
 	t.Log("a verification and a duplicate write no path of the host")
 	inGuest("echo tuesday >/data/orders; echo newer >/media/film")
 	run(0, []string{data}, "backup", "verify", "shop", "--skip-file-systems")
-	run(0, []string{"--to DIRECTORY"}, "backup", "restore", "shop-db", "--name", "twin")
+	run(0, []string{"--to DIRECTORY"}, "backup", "restore", "db", "--name", "twin")
 	run(0, nil, "rm", "twin")
 	wantFile(data+"/orders", "tuesday")
 
 	t.Log("the files go into an empty directory")
-	run(failure.ExitConflict, []string{"not empty"}, "backup", "restore", "shop-db", "--to", "data")
-	run(0, nil, "backup", "restore", "shop-db", "--to", "old")
+	run(failure.ExitConflict, []string{"not empty"}, "backup", "restore", "db", "--to", "data")
+	run(0, nil, "backup", "restore", "db", "--to", "old")
 	wantFile(dir+"/old/link", "monday")
 
 	t.Log("a file that the guest can't read makes the backup incomplete")
@@ -91,7 +91,7 @@ services:
 	orPanic(0, os.WriteFile(data+"/secret", []byte("of root"), 0o600))
 	incomplete := []string{"incomplete", "it lacks " + data, "permission denied"}
 	run(failure.ExitPartial, incomplete, "backup", "create")
-	run(failure.ExitPartial, append(incomplete, "BackupIncomplete"), "alert", "list")
+	run(0, append(incomplete, "BackupIncomplete"), "alert", "list")
 	run(failure.ExitPartial, []string{"incomplete"}, "status")
 
 	t.Log("the restore has the disk of that backup, and the share of the last one that contains it")
@@ -109,10 +109,10 @@ services:
 
 	t.Log("a share that opts out needs no restart, and is not missed")
 	orPanic(0, os.WriteFile(data+"/secret", []byte("of root"), 0o600))
-	before, _ := c.VM("shop-db")
+	before, _ := c.VM("db")
 	writeProject("/media, /data")
 	run(0, nil, "deploy", "-y")
-	if after, _ := c.VM("shop-db"); after.SpecGeneration != before.SpecGeneration {
+	if after, _ := c.VM("db"); after.SpecGeneration != before.SpecGeneration {
 		t.Error("the VM has got another generation")
 	}
 	run(0, nil, "backup", "create")

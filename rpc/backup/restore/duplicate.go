@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/backup/calendar"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -111,7 +112,7 @@ func (p *plan) duplicateOf(name string) string {
 func (p *plan) adaptDuplicate(vm *plannedVM) error {
 	original := vm.saved.Vm
 	if why := p.whyInseparable(original); why != "" {
-		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, p.adviseOnInseparable(original))
+		return apierr.FailedPrecondition("the VM "+original.Name+" can't be kept apart from its original, because "+why, p.adviseOnInseparable(vm))
 	}
 
 	vm.starts = p.req.Isolated && (p.kind == kindVM || resumes(original))
@@ -156,13 +157,17 @@ func (p *plan) adaptContainer(name string, container bootspec.Container, origina
 }
 
 // adviseOnInseparable never sends a user who only wants a check to a command that replaces data.
-func (p *plan) adviseOnInseparable(vm *logv1.VM) string {
+func (p *plan) adviseOnInseparable(planned *plannedVM) string {
+	vm := planned.saved.Vm
 	advice := "restore it in place"
 	if p.req.Isolated {
 		advice = "check its data with 'restic check' and the values of the recovery sheet"
 	}
 	if disks := vmspec.OwnDisks(vm.Spec); len(disks) > 0 && disks[0].Name != vmspec.Directory {
 		advice += fmt.Sprintf(", or get a disk as a volume: 'blixard backup restore %s/%s --name NAME'", vm.Name, disks[0].Name)
+	}
+	if i := slices.IndexFunc(planned.backup.Volumes, corebackup.IsShare); i >= 0 {
+		advice += ", or get the files of a share: " + exportCommand(content{planned.backup, planned.backup.Volumes[i]}).Quoted()
 	}
 	return advice
 }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/proto/advice"
@@ -54,6 +55,22 @@ func (d *draft) describeLacking() (clauses []string, next string) {
 	if d.lacking[0].isImage {
 		next = "move the data into a disk as " + advice.Blixard("vm", "explain", d.summary.Name).Quoted() + " shows"
 	}
-	return clauses, next + ", or leave the path out with backup_exclude (--backup-exclude, x-blixard.backup_exclude or backupExclude); " +
-		"then run " + advice.Blixard("backup", "create", d.summary.Name).Quoted()
+	again := advice.Blixard("backup", "create", d.summary.Name)
+	return clauses, next + ", or leave the path out with " + d.optOutOf(d.lacking[0].path) + "; then run " + again.Quoted()
+}
+
+// optOutOf returns the command or the setting that excludes a path of the saved VM. A deploy would undo the command.
+func (d *draft) optOutOf(path string) string {
+	vm := d.manifest.Vm
+	switch {
+	case d.summary.Project == "":
+		update := advice.Blixard("vm", "update", vm.Name)
+		for _, excluded := range slices.Concat(vm.Spec.BackupExclude, []string{path}) { // the flag replaces the list
+			update = update.With("--backup-exclude", excluded)
+		}
+		return update.Quoted()
+	case vm.Spec.GetFlake() != nil:
+		return "the option backupExclude in blixard.vms, and a deploy"
+	}
+	return "the key backup_exclude (below x-blixard in a compose file), and a deploy"
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
@@ -156,7 +157,7 @@ func explainFlag(command *kong.Node, flag string) *failure.Failure {
 	}
 
 	if format := formatFlags[flag]; format != "" && command.Name == "list" {
-		return &failure.Failure{Code: failure.ExitUsage, What: "unknown flag " + flag, Next: "use -o " + format}
+		return &failure.Failure{Code: failure.ExitUsage, What: "unknown flag " + flag, Next: "use -o " + advice.Word(format)}
 	}
 
 	if command.Parent != nil && command.Parent.Name == "volume" {

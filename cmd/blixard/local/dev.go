@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -86,7 +87,7 @@ func (d *DevCluster) ensureDir() (err error) {
 		return err
 	}
 
-	unusable := &failure.Failure{Code: failure.ExitUsage, What: "cannot use --dir " + d.Dir, Next: "use a new or empty directory"}
+	unusable := &failure.Failure{Code: failure.ExitUsage, What: "cannot use --dir " + advice.Word(d.Dir), Next: "use a new or empty directory"}
 	d.Dir, err = filepath.Abs(d.Dir)
 	if err != nil {
 		return err

@@ -56,8 +56,8 @@ func (n statusNote) String() string {
 func statusNotes(vm *blixardv1.VM) []statusNote {
 	status := vm.GetStatus()
 	if ShouldPause(vm) && status.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
-		whole, _ := bootspec.SplitName(vm.GetName())
-		return []statusNote{{text: "Paused by its user (blixard vm resume " + whole + ")"}}
+		vmName, _ := bootspec.SplitName(vm.GetName())
+		return []statusNote{{text: "Paused by its user (blixard vm resume " + vmName + ")"}}
 	}
 
 	var notes []statusNote

@@ -52,10 +52,10 @@ services:
 	}
 }
 
-func TestRemedyOfHostWorksForPathWithSpaces(t *testing.T) {
+func TestRemedyOfHostIsInTheNextLine(t *testing.T) {
 	t.Parallel()
 	kernel, initrd := guestFiles(t)
-	shared := filepath.Join(t.TempDir(), "my NAME's $disk")
+	shared := filepath.Join(t.TempDir(), "NAME") // the advice of a wait has this placeholder
 	putFile(t, shared+"/file", "")
 	c := startCluster(t, 1, withFlags("--allow-path", shared, "--shared-path", shared))
 

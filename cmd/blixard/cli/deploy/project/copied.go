@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -49,7 +50,7 @@ func (m mounter) measure(mount specfile.LocalMount, volume string) (uint64, erro
 		return 0, explain(specfile.Errors{{
 			Position: mount.Position,
 			Message:  err.Error(),
-			Advice:   fmt.Sprintf("copy the files first, as root: 'blixard volume import %s %s'", volume, quote(mount.Root())),
+			Advice:   fmt.Sprintf("copy the files first, as root: 'blixard volume import %s %s'", volume, advice.Word(mount.Root())),
 		}})
 	}
 	if err != nil {
@@ -59,7 +60,7 @@ func (m mounter) measure(mount specfile.LocalMount, volume string) (uint64, erro
 	// The plan needs the digest of the upload, so it would show this too late.
 	if usage.Bytes > largeUploadBytes {
 		notice := fmt.Sprintf("Packing %s of %s in a temporary file. 'blixard volume import %s %[2]s' is faster, and %[4]s copies nothing.",
-			output.Bytes(usage.Bytes), quote(mount.Root()), volume, liveKey(mount))
+			output.Bytes(usage.Bytes), advice.Word(mount.Root()), volume, liveKey(mount))
 		fmt.Fprintln(m.cli.Err, output.OneLine(notice))
 	}
 	return usage.VolumeBytes(), nil

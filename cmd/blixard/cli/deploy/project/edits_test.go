@@ -64,7 +64,9 @@ func verifyWith(d *copiedDirectory, guestRoot string) string {
 			return nil
 		}
 		return func(inGuest string) io.ReadCloser {
-			return archive.Pipe(func(w io.Writer) error { return archive.Pack(w, guestRoot+strings.TrimPrefix(inGuest, "/conf"), false, nil) })
+			return archive.Pipe(func(w io.Writer) error {
+				return archive.Pack(w, guestRoot+strings.TrimPrefix(inGuest, "/conf"), false, nil)
+			})
 		}
 	})
 

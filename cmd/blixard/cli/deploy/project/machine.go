@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -106,16 +107,8 @@ func (m *machine) check(path string) (string, error) {
 	}
 	return "", &specfile.Error{
 		Message: subject + " is outside of the project's directory",
-		Advice:  "to permit that, repeat the command with --allow-path " + quote(resolved),
+		Advice:  "to permit that, repeat the command with --allow-path " + advice.Word(resolved),
 	}
-}
-
-// quote returns a path as one word for a shell.
-func quote(path string) string {
-	if strings.ContainsAny(path, " \t\n!\"#$&'()*;<>?[\\]`{|}") {
-		return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
-	}
-	return path
 }
 
 func (m *machine) Resolve(path string) (string, error) {

@@ -83,7 +83,8 @@ func TestGuideLinesReachTheProjectOfTheirDirectory(t *testing.T) {
 		[ "$(echo 'echo $NAME' | docker exec -T db sh)" = blog ]
 
 		edit NAME=blog NAME=new
-		docker compose run --rm db env 2>&1 | grep 'blixard vm stop blog-db'
+		[ "$(docker compose run --rm db sh -c 'echo $NAME')" = new ]
+		docker compose run --rm --name other db env 2>&1 | grep 'blixard vm stop blog-db'
 		[ "$(docker stop db)" = blog-db ]
 		[ "$(docker compose run --rm db sh -c 'echo $NAME')" = new ]
 		[ "$(docker ps -q)" = db ]`

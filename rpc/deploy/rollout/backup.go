@@ -88,8 +88,8 @@ func (p *Plan) planBackupOf(c *Change) error {
 // releaseBackup adds the task that ends the restore point of a VM whose version has proved to work. It must not wait for
 // the end of the rollout: after an interruption, a failure weeks later would still advise that backup.
 func (p *Plan) releaseBackup(s *schedule, c *Change) {
-	// Neither a rollback nor the preparation of a single command shows that the data work.
-	if p.hasSource() && p.Project.OneOff == nil && c.record.Backup != "" && c.getsSpec() {
+	// A rollback does not show that the data work.
+	if p.hasSource() && c.record.Backup != "" && c.getsSpec() {
 		s.addOne(c, forgetBackup)
 	}
 }

@@ -120,7 +120,7 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 		return nil
 	}
 
-	willRun := other.has(func(c *Change) bool { return c.Starts() || shouldRun(c.Before) })
+	willRun := other.has(func(c *Change) bool { return c.Starts() || shouldRun(c.Before) || p.startsForOneOff(c) })
 	if len(other.VMs) == 0 || willRun {
 		return nil
 	}

@@ -30,7 +30,7 @@ func (p *Plan) warnOfHostAccess() {
 		}
 	}
 
-	if p.OneOff != nil {
+	if p.OneOff != nil && p.oneOffPlace == nil {
 		service := p.Project.OneOff
 		p.warnOfNewAccess(service.Name, p.standIn(service).Before.GetSpec(), p.OneOff)
 	}

@@ -22,6 +22,7 @@ type Project struct {
 	// Unselected has those of Skipped that the source describes. They count only for the forming of pods.
 	Unselected []*Service
 	// OneOff is a skipped service for which the caller runs a command after the rollout, or nil: see Plan.OneOff.
+	// Services must then have only those of its dependencies that are not deployed.
 	OneOff *Service
 	// OneOffNeedsVM keeps that command out of the pod of its service.
 	OneOffNeedsVM bool

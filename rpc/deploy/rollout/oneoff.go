@@ -3,35 +3,169 @@ package rollout
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
+
+// Invariant: the plan for a one-off command changes nothing that is deployed. It creates the dependencies that have no VM,
+// with the resources that they and the command lack, and names the deployed ones that must start.
+//
+// Suppose that cron runs job from a checkout of last month, in which db has another image, a smaller volume and an old
+// password. The plan leaves db out, as with --skip, so none of that is compared. If job needs a volume of db's pod, it runs
+// in that pod as it is (oneoff_place.go), because another container would restart the pod.
 
 // flagsForVM are the causes of Project.OneOffNeedsVM.
 const flagsForVM = "--volume, --publish, --service-ports and --name"
 
-// planOneOff sets Plan.OneOff, and makes the rollout wait for the jobs that the service depends on.
-func (p *Plan) planOneOff() error {
-	service := p.Project.OneOff
-	if service == nil {
+// oneOffSteps returns the steps of a plan with Project.OneOff.
+func (p *Plan) oneOffSteps() []func() error {
+	return []func() error{
+		p.skipOrphans, p.listStarts, p.regroup, p.chooseDeployedPlace, p.planNeededResources, p.namePods,
+		p.planServices, p.planOneOff, p.planPods, p.checkWriters, p.planDependencies, p.planRemovals,
+	}
+}
+
+// skipOrphans keeps the services that the source lacks, even with Options.Prune. A newer source may have added them.
+func (p *Plan) skipOrphans() error {
+	for _, g := range p.Services() {
+		if !g.Removed || g.IsOneOff() {
+			continue
+		}
+		g.Removed = false
+		g.Skipped = true
+		g.unit().Removed = false
+		if p.Options.Prune {
+			addOnce(&p.OneOffNotes, "%s is not in your files, and is kept, because only a deploy deletes a service.", g.Name)
+		}
+	}
+	return nil
+}
+
+// oneOffDependents returns the one-off service and all that it depends on, each after its dependencies.
+func (p *Plan) oneOffDependents() (ordered []*Service) {
+	if p.Project.OneOff == nil || p.Options.NoDependencies {
 		return nil
 	}
-	for _, dependency := range service.DependsOn {
-		if other := p.group(dependency.Service); other != nil && dependency.Condition == Completed {
-			other.Job = true
+
+	seen := map[*Service]bool{}
+	var visit func(*Service)
+	visit = func(service *Service) {
+		if service == nil || seen[service] {
+			return
+		}
+		seen[service] = true
+		for _, dependency := range service.DependsOn {
+			if g := p.group(dependency.Service); g != nil {
+				visit(p.sourceOf(g))
+			}
+		}
+		ordered = append(ordered, service)
+	}
+	visit(p.Project.OneOff)
+	return ordered
+}
+
+// listStarts sets Plan.OneOffStarts, and marks the jobs among the dependencies. A job that has succeeded is not repeated.
+func (p *Plan) listStarts() error {
+	for _, service := range p.oneOffDependents() {
+		for _, dependency := range service.DependsOn {
+			g := p.group(dependency.Service)
+			if g == nil {
+				continue
+			}
+			g.Job = g.Job || dependency.Condition == Completed
+
+			for _, c := range g.VMs {
+				hasSucceeded := g.Job && c.Before.GetStatus().GetFinished() && !hasFailed(c.Before)
+				if c.HasEnded() && !hasSucceeded && !p.startsForOneOff(c) {
+					p.OneOffStarts = append(p.OneOffStarts, c)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func (p *Plan) startsForOneOff(c *Change) bool { return slices.Contains(p.OneOffStarts, c) }
+
+// checkFormsNewPod refuses a missing dependency that would share a pod with a deployed service.
+func (p *Plan) checkFormsNewPod(set *serviceSet) error {
+	if p.Project.OneOff == nil || len(set.reasons) == 0 {
+		return nil
+	}
+
+	stays := func(c *Change) bool { return !isDeleted(c.Before) }
+	deployed := find(p.Services(), func(g *Group) bool { return set.has(p.sourceName(g)) && g.has(stays) })
+	if deployed == nil {
+		return nil
+	}
+	missing := find(p.Project.Services, func(s *Service) bool { return set.has(s.Name) })
+	return refuse("deploy it with "+advice.Blixard("compose", "up", "-d", missing.Name).Quoted()+", or add --no-deps",
+		"%s is not deployed, and its start would restart %s, because %s", missing.title(), p.sourceName(deployed), strings.Join(set.reasons, ", and "))
+}
+
+// planNeededResources is planResources for the VMs that the plan and the command create.
+func (p *Plan) planNeededResources() error {
+	services := slices.Clone(p.Project.Services)
+	if p.oneOffPlace == nil {
+		services = append(services, p.Project.OneOff)
+	}
+
+	var volumes, networks, secrets []string
+	for _, service := range services {
+		networks = append(networks, networksOf(service.Spec)...)
+		for _, mount := range service.Spec.Volumes {
+			volumes = append(volumes, mount.Volume)
+		}
+		for _, mount := range service.Spec.Secrets {
+			secrets = append(secrets, mount.Secret)
 		}
 	}
 
+	needed := *p.Project
+	needed.Volumes = withNames(needed.Volumes, volumes)
+	needed.Networks = withNames(needed.Networks, networks)
+	needed.Secrets = withNames(needed.Secrets, secrets)
+	p.Project = &needed
+
+	// The new VMs and resources join the last deploy. Otherwise the next one would find another owner, and a rollback
+	// would undo only this command.
+	if p.joinsLastRelease() {
+		p.Options.Owner = p.last.Owner
+	}
+	return p.planResources()
+}
+
+func withNames[T interface{ GetName() string }](list []Resource[T], names []string) []Resource[T] {
+	return filter(list, func(r Resource[T]) bool { return slices.Contains(names, r.Create.GetName()) })
+}
+
+func (p *Plan) joinsLastRelease() bool { return p.Project.OneOff != nil && p.last.Number > 0 }
+
+// leavesAsItIs reports whether the plan neither compares nor changes an existing resource.
+func (p *Plan) leavesAsItIs(resource projectResource) bool {
+	return p.Project.OneOff != nil && p.owns(resource)
+}
+
+// planOneOff sets Plan.OneOff for a command that runs in a new VM or in a new pod.
+func (p *Plan) planOneOff() error {
+	if p.oneOffPlace != nil {
+		return nil
+	}
+
+	service := p.Project.OneOff
 	if pod := p.runningPodOf(service); pod != nil {
-		if !p.Project.OneOffNeedsVM {
-			return p.planOneOffInPod(service, pod)
+		if pod.Creates() && !p.Project.OneOffNeedsVM {
+			return p.addOneOffContainer(service, pod.group)
 		}
-		if len(p.storageOf(service.Spec)) > 0 {
+		if p.Project.OneOffNeedsVM && len(p.storageOf(service.Spec)) > 0 {
 			return refuse("leave out "+flagsForVM+"; or stop the pod, and add --no-deps",
-				"the command needs a VM of its own, but the pod %s has the data of %s", pod.VMs[0].Name, service.Name)
+				"the command needs a VM of its own, but the pod %s has the data of %s", pod.Name, service.Name)
 		}
 	}
 	if others := service.Links.required(); len(others) > 0 {
@@ -57,20 +191,22 @@ func (p *Plan) standIn(service *Service) *Change {
 	if first := findReplica(p.group(service.Name).VMs, 1); first != nil {
 		c.Name = first.Name
 		c.Before = first.Before
-		c.container = first.container
 	}
 	return c
 }
 
-// runningPodOf returns the pod to which a skipped service belongs, if it runs after the rollout, and otherwise nil.
-func (p *Plan) runningPodOf(service *Service) *Group {
+// runningPodOf returns the pod to which a skipped service belongs, if it runs after the rollout and Plan.OneOffStarts,
+// and otherwise nil. A new pod counts once its services are planned.
+func (p *Plan) runningPodOf(service *Service) *Change {
 	set := find(p.sets, func(set *serviceSet) bool { return set.has(service.Name) })
 	for _, g := range p.Services() {
-		if set == nil || !set.has(g.Name) || g.Pod == nil {
+		if set == nil || !set.has(p.sourceName(g)) || g.Pod == nil || len(g.VMs) == 0 {
 			continue
 		}
-		if shouldRun(g.Pod.VMs[0].Before) || g.has((*Change).Starts) {
-			return g.Pod
+		pod := g.Pod.VMs[0]
+		runs := shouldRun(pod.Before) && !pod.HasEnded()
+		if runs || g.has((*Change).Starts) || g.has(p.startsForOneOff) {
+			return pod
 		}
 	}
 	return nil
@@ -90,24 +226,15 @@ func (p *Plan) sourceOf(g *Group) *Service {
 
 func (p *Plan) sourceName(g *Group) string { return cmp.Or(p.sourceOf(g), g.Service).Name }
 
-// planOneOffInPod chooses the container from which a command gets its image, mounts and network. That is the first
-// replica if it is up to date. Otherwise the pod gets a stopped container, because the service must not start with
-// its new version before a command such as a migration.
-func (p *Plan) planOneOffInPod(service *Service, pod *Group) error {
+// addOneOffContainer gives a new pod a stopped container, from which a command gets its image, mounts and network. The
+// service itself must not start before a command such as its first migration.
+func (p *Plan) addOneOffContainer(service *Service, pod *Group) error {
 	first := p.standIn(service)
 	first.group.Pod = pod
 	if err := p.planSpec(first); err != nil {
 		return err
 	}
 	p.OneOff = first.Spec
-
-	if first.container != nil {
-		first.planRecreation()
-		if proto.Equal(first.Spec, first.Before.Spec) && !p.hasOtherImage(first.Before, first.Spec) {
-			p.OneOffContainer = first.Name
-			return nil
-		}
-	}
 
 	spec := WithSettings(proto.CloneOf(first.Spec), service.Spec)
 	MakeOneOff(spec)
@@ -122,25 +249,13 @@ func (p *Plan) planOneOffInPod(service *Service, pod *Group) error {
 	g := p.ensureGroup(pod, oneOffName(service))
 	g.Removed = false
 	g.Service = &Service{Name: g.Name, Position: service.Position, Spec: spec, Links: service.Links, NeedsOwnKernel: service.NeedsOwnKernel}
-	return p.planOneOffContainer(g)
-}
-
-func (p *Plan) planOneOffContainer(g *Group) error {
-	if len(g.VMs) == 0 {
-		if _, err := p.addReplica(g, 1); err != nil {
-			return err
-		}
+	c, err := p.addReplica(g, 1)
+	if err != nil {
+		return err
 	}
-
-	c := g.VMs[0]
 	c.Spec = g.Spec
+	c.Action = CreateStopped
 	c.record.OneOff = true
-	if c.Creates() {
-		c.Action = CreateStopped
-	} else {
-		c.Spec = WithSettings(c.Spec, c.Before.Spec)
-		p.compare(c)
-	}
 	p.OneOffContainer = c.Name
 	return nil
 }

@@ -166,6 +166,9 @@ func (p *Plan) tasks() []task {
 		p.scheduleGroup(s, g)
 	}
 	s.awaitStarting()
+	for _, service := range p.oneOffDependents() {
+		p.scheduleDependencies(s, &Group{Service: service})
+	}
 
 	// A VM may have failed since its own check, for example because of the new version of a later one.
 	if released := filter(all, (*Change).isInRelease); len(released) > 1 {

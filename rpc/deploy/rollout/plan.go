@@ -30,8 +30,12 @@ type Plan struct {
 	Notes, Warnings []string
 	// OneOff is the spec of Project.OneOff with the names that its secrets and volumes have in the cluster, or nil.
 	OneOff *blixardv1.VMSpec
-	// OneOffContainer is the container for ExecVMStart.one_off, as VM/CONTAINER. Without one, the command needs a VM.
+	// OneOffContainer is the VM or the container for ExecVMStart.one_off. Without one, the command needs a VM of its own.
 	OneOffContainer string
+	// OneOffStarts has the deployed dependencies that have ended, in the order of their starts. The caller starts them as
+	// they are, and then makes the plan again. OneOffNotes are for the user of the command, even if nothing changes.
+	OneOffStarts []*Change
+	OneOffNotes  []string
 	// BackupVMs and BackupVolumes have the data that the caller must save for Options.Backup.
 	BackupVMs, BackupVolumes []string
 	// RejectedCopies is the value of Options.RejectedCopies for another plan. If it is not empty after [Plan.Rehearse],
@@ -49,6 +53,7 @@ type Plan struct {
 	secrets  map[string]string        // the version of each secret
 
 	withDefaultCopies []*Change // see defaultNixOSCopies
+	oneOffPlace       *Change   // that of OneOffContainer, if it is deployed
 }
 
 // Group is a service with its VMs or containers, or a pod with its one VM. A service that the project lacks has only a name.
@@ -87,9 +92,11 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 		steps = []func() error{p.planRemovals}
 	case o.Rollback:
 		steps = []func() error{p.planRollback}
+	case project.OneOff != nil:
+		steps = p.oneOffSteps()
 	default:
 		steps = []func() error{
-			p.planResources, p.regroup, p.namePods, p.planServices, p.planOneOff, p.planPods,
+			p.planResources, p.regroup, p.namePods, p.planServices, p.planPods,
 			p.checkWriters, p.planDependencies, p.planRemovals, p.planBackups,
 		}
 	}
@@ -730,6 +737,10 @@ func (c *Change) replaces(old *Change) bool {
 
 // nextRelease returns the release of this deploy. A deploy that completes an unfinished one keeps its number.
 func (p *Plan) nextRelease(deleted []*Change) Release {
+	if p.joinsLastRelease() {
+		return Release{Owner: p.last.Owner, Number: p.last.Number, Deleted: p.last.Deleted}
+	}
+
 	release := Release{Owner: p.Options.Owner, Number: p.last.Number + 1, Deleted: len(deleted) > 0}
 	completesLast := slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.Pending && c.record.Number == p.last.Number })
 	if completesLast {

@@ -287,30 +287,6 @@ func TestPodRefusesConflictingSettings(t *testing.T) {
 	}
 }
 
-func TestOneOffDoesNotStartTheNewVersionOfItsService(t *testing.T) {
-	c := newFake(t, 1)
-	a := service("a", "i:1", "data")
-	f := shop(a, service("b", "i:1", "data"))
-	c.deploy(f)
-	run := only("", f)
-	run.OneOff = a
-	if got := c.expect(run, Options{}, "").OneOffContainer; got != "a-pod/a" {
-		t.Errorf("the command of an unchanged service runs beside %q", got)
-	}
-
-	a.Spec.GetImage().Reference = "i:2"
-	name := c.expect(run, Options{}, "fetch:i:2 restart:a-pod up:a-pod/a up:a-pod/b").OneOffContainer
-	if !isStopped(c.container(name)) || c.container("a-pod/a").Spec.GetImage().Reference != "i:1" {
-		t.Errorf("the new version runs: %v", c.VMs)
-	}
-	c.expect(run, Options{}, "")
-
-	c.deploy(f)
-	if c.container(name) != nil {
-		t.Errorf("%s stays after the deploy of its service", name)
-	}
-}
-
 func TestNoVMIsDeletedWhileVolumesAreApart(t *testing.T) {
 	c := newFake(t, 2)
 	f := shop(service("a", "i", "data"), service("b", "i", "other"))

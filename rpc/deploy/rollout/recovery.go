@@ -133,6 +133,9 @@ func (r *Rollout) adviceAfterFailure(c *Change, logAdvice string) string {
 
 // skipAdvice returns the end of an advice that leaves out the service of a VM, or "" if no deploy can do that.
 func (r *Rollout) skipAdvice(c *Change) string {
+	if r.plan.Project.OneOff != nil {
+		return "; --no-deps runs the command without its dependencies"
+	}
 	if len(r.plan.Groups) <= 1 || c.IsContainer() {
 		return ""
 	}

@@ -25,6 +25,9 @@ func (p *Plan) regroup() error {
 		if !isSelected {
 			continue
 		}
+		if err := p.checkFormsNewPod(set); err != nil {
+			return err
+		}
 		if err := p.regroupSet(set); err != nil {
 			return err
 		}
@@ -111,6 +114,10 @@ func (g *Group) supersede() {
 // drops reports whether the deploy deletes the containers of a service that the source lacks. The container for
 // one-off commands is needless when its service is deployed.
 func (p *Plan) drops(g *Group) bool {
+	if p.Project.OneOff != nil {
+		return false
+	}
+
 	isObsolete := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return s.Name == p.sourceName(g) })
 	return g.Removed && (p.Options.Prune || isObsolete)
 }

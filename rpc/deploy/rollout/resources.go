@@ -124,6 +124,7 @@ func (p *Plan) planNetwork(network Resource[*blixardv1.CreateNetworkRequest]) er
 		req.Annotations = p.annotate(req.Annotations)
 		p.Setup = append(p.Setup, req)
 		p.warnOfOpenNetwork(req.Name, req.Spec)
+	case p.leavesAsItIs(old):
 	case !hasSettings(old.Spec, req.Spec):
 		return refuse("give the network another name", "the network %s exists with other settings, which a deploy can't change", req.Name)
 	case p.owns(old) && lacksLabels(old.Labels, req.Labels):
@@ -233,6 +234,8 @@ func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRe
 	case old == nil:
 		p.warnOfMisnamedImport(name)
 		p.createVolume(name, volume.Create)
+		return nil
+	case p.leavesAsItIs(old):
 		return nil
 	case volume.External:
 		// Deploys no longer manage the volume, because a later deploy may lack the source that marks it as external.
@@ -457,6 +460,10 @@ func (p *Plan) checkWriters() error {
 
 // planCleanup deletes the resources of the project that neither it nor any VM needs any more.
 func (p *Plan) planCleanup() {
+	if p.Project.OneOff != nil {
+		return
+	}
+
 	current, earlier := p.remainingSpecs()
 	p.cleanVolumes(current)
 

@@ -5,13 +5,10 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 
 	"github.com/mattn/go-shellwords"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
-	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
@@ -19,6 +16,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // CommandFlags are the arguments and flags that exec and run share.
@@ -87,14 +85,10 @@ func (c *runCmd) Run(parent *Cmd, cli *cmdclient.Client, open cmdclient.Opener) 
 		return err
 	}
 	if container := prepared.Plan.OneOffContainer; container != "" {
-		return c.runInPod(cli, d.Spec.GetImage(), container)
+		return c.runBeside(cli, container, d.Spec.GetImage())
 	}
-	holder, volume, err := findHolder(cli, d.Spec)
-	if err != nil {
+	if err := c.checkVolumesAreFree(cli, d.Spec); err != nil {
 		return err
-	}
-	if holder != nil {
-		return c.runInHolder(cli, d.Spec, holder, volume, prepared.Plan.Project.Name)
 	}
 
 	run := vm.RunCmd{Base: d, Name: d.Name, Detach: c.Detach, Interactive: c.Interactive, SigProxy: true}
@@ -143,12 +137,12 @@ func (c *runCmd) setCommand(image *blixardv1.ContainerImage, commandIsEntrypoint
 	return nil
 }
 
-// findHolder returns a VM that keeps a spec from using one of its volumes, and that volume. The VM may be nil.
-func findHolder(cli *cmdclient.Client, spec *blixardv1.VMSpec) (*blixardv1.VM, string, error) {
+// checkVolumesAreFree returns an error if another VM keeps a spec from using one of its volumes.
+func (c *runCmd) checkVolumesAreFree(cli *cmdclient.Client, spec *blixardv1.VMSpec) error {
 	for _, mount := range spec.Volumes {
 		volume, err := cli.API.Volume.GetVolume(cli.Context(), &blixardv1.GetVolumeRequest{Name: mount.Volume})
 		if err != nil {
-			return nil, "", err
+			return err
 		}
 		for _, user := range volume.Status.GetUsers() {
 			if user.ReadOnly && mount.ReadOnly {
@@ -156,48 +150,44 @@ func findHolder(cli *cmdclient.Client, spec *blixardv1.VMSpec) (*blixardv1.VM, s
 			}
 			holder, err := cli.GetVM(user.Vm)
 			if err != nil {
-				return nil, "", err
+				return err
 			}
-			if isAlive(holder) {
-				return holder, mount.Volume, nil
+			if !isAlive(holder) {
+				continue
 			}
+
+			why := "it belongs to another service"
+			if c.needsVM() {
+				why = "--volume, --publish, --service-ports and --name need a new VM"
+			}
+			return volumeInUse(holder.Name, "the volume "+mount.Volume, why)
 		}
 	}
-	return nil, "", nil
+	return nil
 }
 
-// runInHolder runs the command in the VM of the service, because a volume is a disk that only one VM can write.
-// A stop of the service would be an outage that no guide expects.
-func (c *runCmd) runInHolder(cli *cmdclient.Client, spec *blixardv1.VMSpec, holder *blixardv1.VM, volume, projectName string) error {
-	wanted := spec.GetImage()
+// volumeInUse returns the error for a command that can run neither beside a VM nor in it. A stop of that VM would be an
+// outage that no guide expects.
+func volumeInUse(holder, volume, why string) error {
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: fmt.Sprintf("the VM %s uses %s, which only one VM can write", holder, volume),
+		Why:  "the command can't run in that VM, because " + why,
+		Next: fmt.Sprintf("run 'blixard vm stop %s', repeat the command with --no-deps, and run 'blixard vm start %[1]s'", holder),
+	}
+}
+
+// runBeside runs the command in a temporary container, with the image, the mounts and the network of a VM or of a container in a pod.
+func (c *runCmd) runBeside(cli *cmdclient.Client, name string, wanted *blixardv1.ContainerImage) error {
+	hasOwnCommand := len(c.Words) > 1 || c.Entrypoint != nil
+	if !hasOwnCommand && !bootspec.IsContainerName(name) {
+		return volumeInUse(name, "a volume of "+c.Words[0], "the same program runs there already")
+	}
 	image, err := cli.GetImage(wanted.Reference)
 	if err != nil {
 		return err
 	}
-	if why := c.whyNotIn(holder, projectName, spec, image); why != "" {
-		return &failure.Failure{
-			Code: failure.ExitConflict,
-			What: fmt.Sprintf("the VM %s uses the volume %s, which only one VM can write", holder.Name, volume),
-			Why:  "the command can't run in that VM, because " + why,
-			Next: fmt.Sprintf("run 'blixard vm stop %s', repeat the command with --no-deps, and run 'blixard compose up -d'", holder.Name),
-		}
-	}
 
-	fmt.Fprintf(cli.Err, "The command runs in the VM %s, which has the volume %s.\n", holder.Name, volume)
-	return c.runBeside(cli, holder.Name, wanted, image)
-}
-
-// runInPod runs the command with the image, the mounts and the network of a container.
-func (c *runCmd) runInPod(cli *cmdclient.Client, wanted *blixardv1.ContainerImage, container string) error {
-	image, err := cli.GetImage(wanted.Reference)
-	if err != nil {
-		return err
-	}
-	return c.runBeside(cli, container, wanted, image)
-}
-
-// runBeside runs the command in a temporary container beside a service.
-func (c *runCmd) runBeside(cli *cmdclient.Client, name string, wanted *blixardv1.ContainerImage, image *blixardv1.Image) error {
 	defaults := image.Spec.Container
 	argv := slices.Concat(wanted.Entrypoint, wanted.Args)
 	if len(argv) == 0 {
@@ -207,9 +197,17 @@ func (c *runCmd) runBeside(cli *cmdclient.Client, name string, wanted *blixardv1
 		argv = slices.Concat(defaults.Entrypoint, argv)
 	}
 
+	var env []string
+	for variable, value := range wanted.Env {
+		env = append(env, variable+"="+value)
+	}
+
 	exec := c.execCommand(cli)
 	exec.Words = slices.Concat([]string{name}, argv)
 	exec.OneOff = true
+	exec.Env = append(env, exec.Env...)
+	exec.User = cmp.Or(exec.User, &wanted.User)
+	exec.Workdir = cmp.Or(exec.Workdir, &wanted.WorkingDir)
 	return exec.Run(cli)
 }
 
@@ -217,38 +215,4 @@ func (c *runCmd) runBeside(cli *cmdclient.Client, name string, wanted *blixardv1
 func (c *runCmd) needsVM() bool {
 	publishes := len(c.Publish) > 0 || c.ServicePorts
 	return publishes || len(c.Volume) > 0 || c.Name != ""
-}
-
-// whyNotIn returns why a running VM can't stand in for a one-off VM, or "".
-func (c *runCmd) whyNotIn(holder *blixardv1.VM, projectName string, spec *blixardv1.VMSpec, image *blixardv1.Image) string {
-	hasImage := strings.TrimPrefix(docker.ImageID(holder), "sha256:") == image.Uid
-	runsItsSpec := holder.Status.GetGeneration() == holder.Generation
-	switch {
-	case c.needsVM():
-		return "--volume, --publish, --service-ports and --name need a new VM"
-	case vm.ProjectOf(holder) != projectName || serviceOf(holder) != c.Words[0]:
-		return "it belongs to another service"
-	case len(c.Words) == 1 && c.Entrypoint == nil:
-		return "the same program runs there already"
-	case holder.Status.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
-		return "it is not up"
-	case !hasImage || !runsItsSpec || !offers(holder.Spec, spec):
-		return "it runs another version of the service"
-	}
-	return ""
-}
-
-// offers reports whether a program in a VM with one spec finds the variables and files of another spec.
-func offers(has, wanted *blixardv1.VMSpec) bool {
-	for _, mount := range wanted.Volumes {
-		if !slices.ContainsFunc(has.Volumes, func(other *blixardv1.VolumeMount) bool { return proto.Equal(other, mount) }) {
-			return false
-		}
-	}
-	surroundings := func(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
-		image := spec.GetImage()
-		part := &blixardv1.ContainerImage{Env: image.Env, User: image.User, WorkingDir: image.WorkingDir, Files: image.Files}
-		return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: part}, Secrets: spec.Secrets, Shares: spec.Shares}
-	}
-	return proto.Equal(surroundings(has), surroundings(wanted))
 }

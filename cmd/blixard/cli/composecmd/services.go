@@ -130,7 +130,8 @@ func (c *startCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	}
 
 	vms = slices.DeleteFunc(vms, isAlive)
-	return parent.startWithPresentFiles(cli, vms, func(names []string) error { return (&vm.StartCmd{Names: names, HasPresentFiles: true}).Run(cli) })
+	start := func(names []string) error { return (&vm.StartCmd{Names: names, HasPresentFiles: true}).Run(cli) }
+	return parent.startWithPresentFiles(cli, &project.Refresh{SparesPods: true}, vms, start)
 }
 
 func isAlive(container *blixardv1.VM) bool { return !docker.HasEnded(container) }
@@ -145,17 +146,17 @@ func (c *restartCmd) Run(parent *Cmd, cli *cmdclient.Client) error {
 	if err != nil {
 		return err
 	}
-	return parent.startWithPresentFiles(cli, vms, func(names []string) error {
+	restart := func(names []string) error {
 		return (&vm.RestartCmd{Names: names, GraceFlag: c.GraceFlag, HasPresentFiles: true}).Run(cli)
-	})
+	}
+	return parent.startWithPresentFiles(cli, &project.Refresh{}, vms, restart)
 }
 
 // startWithPresentFiles applies a project.Refresh to some VMs, and then calls start for those of each service, except
 // for the containers that have restarted with their pod.
-func (c *Cmd) startWithPresentFiles(cli *cmdclient.Client, vms []*blixardv1.VM, start func(names []string) error) error {
-	var refresh project.Refresh
+func (c *Cmd) startWithPresentFiles(cli *cmdclient.Client, refresh *project.Refresh, vms []*blixardv1.VM, start func(names []string) error) error {
 	for _, replicas := range byService(vms) {
-		if err := c.addToRefresh(cli, &refresh, replicas); err != nil {
+		if err := c.addToRefresh(cli, refresh, replicas); err != nil {
 			return err
 		}
 	}

@@ -22,7 +22,7 @@ type StartFlags struct {
 	Build         bool   `xor:"build" help:"Build the images first."`
 	NoBuild       bool   `xor:"build" help:"Do not build a missing image."`
 	Pull          string `enum:"policy,always,missing,never" default:"policy" placeholder:"WHEN" help:"When to pull: always, missing or never (default: pull_policy)."`
-	RemoveOrphans bool   `help:"Delete the VMs of services that are no longer in the file."`
+	RemoveOrphans bool   `help:"Delete the VMs of ended one-off commands, and with up also those of services that are no longer in the file."`
 	QuietPull     bool   `hidden:"" help:"Only a terminal shows the progress."`
 }
 

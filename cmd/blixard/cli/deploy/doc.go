@@ -12,7 +12,7 @@
 //
 //	deployment.deploy   a deploy, also for 'compose up', the ingress and the web console
 //	deployment.dryRun   prints one plan; a deletion and a rollback have their own
-//	Cmd.PrepareOneOff   deploys what a single command needs
+//	Cmd.PrepareOneOff   creates or starts what a single command needs
 //	DeleteCmd.Run       deletes a project; Down does so by the rules of Compose
 //	rollback.run        undoes the last deploy
 //

@@ -152,6 +152,8 @@ func recordMounts(project *specfile.Project, service *specfile.Service) {
 type Refresh struct {
 	// OnlyCompares means that nothing is uploaded or applied, so each changed file counts as outdated.
 	OnlyCompares bool
+	// SparesPods keeps the old files of a container whose pod runs, because new ones would restart its other services.
+	SparesPods bool
 
 	// files has the changed uploads by the name of their VM or container.
 	files map[string][]*blixardv1.MountedFiles
@@ -223,6 +225,16 @@ func (r *Refresh) Add(cli *cmdclient.Client, project *specfile.Project, service 
 		if r.OnlyCompares {
 			r.Skip(replica.Name, "this command does not send the edits of a project")
 			continue
+		}
+		if r.SparesPods {
+			vm, err := cli.GetVM(vmNameOf(replica))
+			if err != nil {
+				return err
+			}
+			if isRunningPod(vm) {
+				r.Skip(replica.Name, "new ones would restart the other services of its pod")
+				continue
+			}
 		}
 
 		if r.files == nil {

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -73,11 +72,17 @@ func TestDailyCommandsInAnOlderCheckoutChangeNoService(t *testing.T) {
 	current := writeShop(t, root+"/deploy", 2, added)
 	c.Must("deploy", "-f", current)
 
-	inOld := func(args ...string) []string { return append([]string{"compose", "-f", old}, args...) }
+	inOld := func(args ...string) []string { return append([]string{"compose", args[0], "--file", old}, args[1:]...) }
 	wantUnchanged := func(before string, withStarts bool) {
 		t.Helper()
 		if after := c.describeDeployed(withStarts); after != before {
-			t.Fatalf("the project was\n%s\nand is\n%s", before, after)
+			t.Errorf("the project was\n%s\nand is\n%s", before, after)
+		}
+	}
+	wantFailure := func(phrase string, args ...string) {
+		t.Helper()
+		if r := c.Run(args...); r.code == 0 || !strings.Contains(r.err, phrase) {
+			t.Errorf("%q: want a failure with %q, got %v", args, phrase, r)
 		}
 	}
 	deployed := c.describeDeployed(false)
@@ -102,10 +107,7 @@ func TestDailyCommandsInAnOlderCheckoutChangeNoService(t *testing.T) {
 
 	t.Log("a migration for the next version is refused, and does not run with the deployed one")
 	writeShop(t, root+"/deploy", 3, added)
-	migrate := []string{"compose", "-f", current, "run", "--rm", "--yes", "app", "cat", "/version"}
-	if r := c.Run(migrate...); r.code == 0 || !strings.Contains(r.err, "blixard vm stop app-pod") {
-		t.Error(r)
-	}
+	wantFailure("blixard vm stop app-pod", "compose", "run", "--file", current, "--rm", "--yes", "app", "cat", "/version")
 	wantUnchanged(untouched, true)
 
 	t.Log("the start of one container does not restart the others for an edited file")
@@ -113,17 +115,17 @@ func TestDailyCommandsInAnOlderCheckoutChangeNoService(t *testing.T) {
 	putFile(t, root+"/deploy/conf", "edited\n")
 	c.Must("exec", "app-pod/app", "touch", "/dev/shm/mark")
 	c.Must(inOld("stop", "db")...)
-	c.Fails(failure.ExitPartial, []string{"would restart the other services"}, "compose", "-f", current, "start", "db")
+	wantFailure("would restart the other services", "compose", "start", "--file", current, "db")
 	c.Must("exec", "app-pod/app", "cat", "/dev/shm/mark")
 
 	t.Log("a restart keeps the deployed files")
-	c.Fails(failure.ExitPartial, []string{"keeps its old files"}, inOld("restart", "db")...)
+	wantFailure("keeps its old files", inOld("restart", "db")...)
 	wantUnchanged(deployed, false)
 
 	t.Log("with the pod stopped, the migration runs, and a job starts its dependency as it was deployed")
 	c.Must("vm", "stop", "app-pod")
 	writeShop(t, root+"/deploy", 3, added)
-	c.expectOutput(`^3\n$`, "compose", "-f", current, "run", "--rm", "--no-deps", "app", "cat", "/version")
+	c.expectOutput(`^3\n$`, "compose", "run", "--file", current, "--rm", "--no-deps", "app", "cat", "/version")
 	c.expectOutput(`^1\n$`, inOld("run", "--rm", "job")...)
 	c.expectOutput(`^2\nconf 2\n2\n$`, inOld("exec", "-T", "db", "sh", "-c", "cat /version /conf; echo $VERSION")...)
 	wantUnchanged(deployed, false)

@@ -1,7 +1,10 @@
 package rollout
 
 import (
+	"cmp"
+	"path"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -64,7 +67,8 @@ func (p *Plan) volumeHolderOf(service *Service) *Change {
 // chooseContainer returns the place in a deployed pod, or nil if a VM of its own serves the command better.
 func (p *Plan) chooseContainer(service *Service, pod *Change) (*Change, error) {
 	own := filter(pod.Containers(), func(c *Change) bool { return p.sourceName(c.group) == service.Name })
-	if current := find(own, func(c *Change) bool { return p.isAsInSource(service, c) }); current != nil {
+	isCurrent := func(c *Change) bool { return p.isAsInSource(service, c) }
+	if current := find(own, isCurrent); current != nil {
 		return current, nil
 	}
 	if !p.needsPod(service, pod) {
@@ -75,8 +79,9 @@ func (p *Plan) chooseContainer(service *Service, pod *Change) (*Change, error) {
 	}
 
 	// A job in a profile is not deployed, and often has the image and the volumes of an application.
-	if lender := find(pod.Containers(), func(c *Change) bool { return p.mayLend(c, service) }); lender != nil {
-		return lender, nil
+	lenders := filter(pod.Containers(), func(c *Change) bool { return p.mayLend(c, service) })
+	if len(lenders) > 0 {
+		return cmp.Or(find(lenders, isCurrent), lenders[0]), nil
 	}
 	return nil, refuseInPlace(service, pod, "%s is not deployed, and the command must run in %s, which has no container with its image and mounts")
 }
@@ -88,7 +93,7 @@ func (p *Plan) needsPod(service *Service, pod *Change) bool {
 	return len(service.Links.required()) > 0 || slices.ContainsFunc(p.storageOf(service.Spec), isInPod)
 }
 
-// mayLend reports whether the container of another service has all that a service asks for.
+// mayLend reports whether the container of another service has all that a service asks for, with any version of its image.
 func (p *Plan) mayLend(c *Change, service *Service) bool {
 	has := c.Spec.GetImage()
 	wanted := service.Spec.GetImage()
@@ -98,8 +103,16 @@ func (p *Plan) mayLend(c *Change, service *Service) bool {
 	}
 
 	hasNetworks := containsAll(networksOf(c.Spec), networksOf(service.Spec), func(a, b string) bool { return a == b })
-	hasImage := has.Reference == wanted.Reference || p.hasHadImage(c, wanted.Reference) || !p.isOtherImage(c.Before, wanted.Reference)
+	hasImage := RepositoryOf(has.Reference) == RepositoryOf(wanted.Reference) || !p.isOtherImage(c.Before, wanted.Reference)
 	return hasImage && hasNetworks && p.hasMountsOf(c, service.Spec)
+}
+
+// RepositoryOf returns the name of an image without its tag and digest. A colon before the last element belongs to a port.
+func RepositoryOf(image string) string {
+	image, _, _ = strings.Cut(image, "@")
+	prefix, last := path.Split(image)
+	name, _, _ := strings.Cut(last, ":")
+	return prefix + name
 }
 
 func (p *Plan) isAsInSource(service *Service, place *Change) bool {

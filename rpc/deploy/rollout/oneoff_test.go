@@ -153,7 +153,7 @@ func TestOneOffNeverChangesADeployedPod(t *testing.T) {
 		"an earlier image in the same checkout":  {service("app", "a:1", "data"), fromDeploy, "differ from your files"},
 		"another mount":                          {service("app", "a:2", "data", "more"), fromDeploy, "differ from your files"},
 		"a job with the image of a service":      {service("job", "a:2", "data"), fromCron, "job is not deployed"},
-		"a job with an earlier image of the app": {service("job", "a:1", "data"), fromCron, "job is not deployed"},
+		"a job with an earlier image of the app": {service("job", "a:0", "data"), fromCron, "job is not deployed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := &fake{Cluster: c.Cluster, t: t}

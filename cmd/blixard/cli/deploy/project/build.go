@@ -29,6 +29,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -186,20 +187,12 @@ func nameBuild(project *specfile.Project, service *specfile.Service) error {
 		}
 	}
 
-	service.Spec.GetImage().Reference = fmt.Sprintf("%s:%.6x", repositoryOf(service.Build.Image), hash.Sum(nil))
+	service.Spec.GetImage().Reference = fmt.Sprintf("%s:%.6x", rollout.RepositoryOf(service.Build.Image), hash.Sum(nil))
 	return nil
 }
 
 // buildTag matches the end of a name from nameBuild.
 var buildTag = regexp.MustCompile(`:[0-9a-f]{12}$`)
-
-// repositoryOf returns the name of an image without its tag and digest. A colon before the last element belongs to a port.
-func repositoryOf(image string) string {
-	image, _, _ = strings.Cut(image, "@")
-	prefix, last := filepath.Split(image)
-	name, _, _ := strings.Cut(last, ":")
-	return prefix + name
-}
 
 // noteInput adds a note to the project if an input of a service's build is a secret, or is written by a VM.
 func noteInput(project *specfile.Project, service *specfile.Service, path string) {
@@ -457,7 +450,7 @@ func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bo
 	for _, build := range appendWithBases(nil, last) {
 		tag := build.Image
 		if build == last { // see confirmBases
-			tag = repositoryOf(build.Image) + ":blixard"
+			tag = rollout.RepositoryOf(build.Image) + ":blixard"
 		}
 
 		hasLocalBase := len(build.Bases) > 0 // which no registry has

@@ -64,7 +64,7 @@ func (o ImageOptions) ForcesBuild(service *specfile.Service) bool {
 }
 
 func currentTag(project *specfile.Project, build *specfile.Build) string {
-	return fmt.Sprintf("%s:current-%.4x", repositoryOf(build.Image), sha256.Sum256([]byte(project.Name+" "+build.Image)))
+	return fmt.Sprintf("%s:current-%.4x", rollout.RepositoryOf(build.Image), sha256.Sum256([]byte(project.Name+" "+build.Image)))
 }
 
 // chooseImage gives a service the name of a build, unless its image is to be pulled. deployed is its present image, or "".
@@ -105,7 +105,7 @@ func lastBuild(cli *cmdclient.Client, project *specfile.Project, build *specfile
 	// Different inputs can give the same image, and another name for it would restart the service.
 	references := image.GetSpec().GetContainer().GetReferences()
 	for _, reference := range references {
-		candidate := repositoryOf(build.Image) + buildTag.FindString(reference)
+		candidate := rollout.RepositoryOf(build.Image) + buildTag.FindString(reference)
 		stored, _ := vmspec.ImageReference("", candidate) // empty if it is invalid
 		isBuild := buildTag.MatchString(reference) && stored == reference && candidate != build.Image
 		if isBuild && (name == "" || candidate == deployed) {

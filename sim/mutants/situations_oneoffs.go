@@ -88,6 +88,7 @@ func restoreClusterWithOneOff(s *sim.Story) {
 func restoreClusterWithTemporaryOneOff(s *sim.Story) {
 	spec := asOneOff(sim.ImageVM())
 	spec.DeleteAfterEnd = true
+	s.UploadImage()
 	s.MustDo(client.Create, "job", spec)
 	s.AwaitRunning("job")
 	s.RestoreAfter(func() {})

@@ -40,3 +40,10 @@ func TestFailedBuildHasItsRemedy(t *testing.T) {
 	r.wantActions()
 	wantEqual(t, r.Observation().Message, advice.EndUse.With().After("it is in use"))
 }
+
+func TestRefusedStartHasItsRemedy(t *testing.T) {
+	r := builtRig(t)
+	r.finishWith(Start, Done{Err: "it is missing", Remedy: advice.MountPath.With()})
+	r.wantActions()
+	wantEqual(t, r.Observation().Message, advice.MountPath.With().After("it is missing"))
+}

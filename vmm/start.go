@@ -185,7 +185,7 @@ func (u *Unit) finishStart(now int64, d Done) {
 	u.exitedAttempt = u.attempt
 	u.exitRequested = cancelled
 	u.exitForced = false
-	u.lastExit = &Exit{Code: 1, Reason: vocab.StartFailed, Message: d.Err}
+	u.lastExit = &Exit{Code: 1, Reason: vocab.StartFailed, Message: d.Err, Remedy: d.Remedy}
 	if cancelled {
 		return
 	}

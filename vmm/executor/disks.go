@@ -32,15 +32,20 @@ func (v *vm) listReadOnlyDisks() ([]string, error) {
 // missingDisks is the error of a start that has not found data which existed before.
 type missingDisks struct {
 	uids   []string // for Done.Missing
-	causes []string
+	causes []error
 }
 
 func (m *missingDisks) add(uid string, cause error) {
 	m.uids = append(m.uids, uid)
-	m.causes = append(m.causes, cause.Error())
+	m.causes = append(m.causes, cause)
 }
 
-func (m *missingDisks) Error() string { return strings.Join(m.causes, "; ") }
+func (m *missingDisks) Error() string {
+	return strings.ReplaceAll(errors.Join(m.causes...).Error(), "\n", "; ")
+}
+
+// Unwrap returns the causes, which may have remedies.
+func (m *missingDisks) Unwrap() []error { return m.causes }
 
 // orNil returns nil if no disk is missing.
 func (m *missingDisks) orNil() error {

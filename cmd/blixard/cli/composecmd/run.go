@@ -168,12 +168,12 @@ func (c *runCmd) checkVolumesAreFree(cli *cmdclient.Client, spec *blixardv1.VMSp
 
 // volumeInUse returns the error for a command that can run neither beside a VM nor in it. A stop of that VM would be an
 // outage that no guide expects.
-func volumeInUse(holder, volume, why string) error {
+func volumeInUse(holderName, volume, why string) error {
 	return &failure.Failure{
 		Code: failure.ExitConflict,
-		What: fmt.Sprintf("the VM %s uses %s, which only one VM can write", holder, volume),
+		What: fmt.Sprintf("the VM %s uses %s, which only one VM can write", holderName, volume),
 		Why:  "the command can't run in that VM, because " + why,
-		Next: fmt.Sprintf("run 'blixard vm stop %s', repeat the command with --no-deps, and run 'blixard vm start %[1]s'", holder),
+		Next: fmt.Sprintf("run 'blixard vm stop %s', repeat the command with --no-deps, and run 'blixard vm start %[1]s'", holderName),
 	}
 }
 

@@ -739,7 +739,7 @@ type VMSpec struct {
 	// Whether the backups of a VM that Nix builds contain its built system (default true). Without the system, a restore
 	// needs the VM's source or a binary cache. A change needs no restart.
 	BackupSystem *bool `protobuf:"varint,761,opt,name=backup_system,json=backupSystem,proto3,oneof" json:"backup_system,omitempty"`
-	// The shares and the disks at a path of the host that backups leave out, at most 64. Each is a mount point in the guest, or
+	// The shares and the disks at a path of the host that backups leave out, at most 256. Each is a mount point in the guest, or
 	// the path on the host. Requires cluster version 2. A change needs no restart.
 	BackupExclude []string `protobuf:"bytes,2010,rep,name=backup_exclude,json=backupExclude,proto3" json:"backup_exclude,omitempty"`
 	// What the VM waits for before it starts, for up to 5 min. At most 64. A restart on the same host does not wait.

@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -27,7 +28,7 @@ var derivedFields = map[string]bool{
 // unlistedFields differ from their records for a caller that gets a resource reduced, and so do annotations and a project's labels.
 var unlistedFields = []string{
 	"VM.effective_spec", "SnapshotSpec.vm_spec", "ContainerConfig.env", "ContainerConfig.entrypoint",
-	"ContainerConfig.command", "ContainerConfig.working_dir", "ContainerConfig.health",
+	"ContainerConfig.command", "ContainerConfig.working_dir", "CommandProbe.argv", "HTTPProbe.path",
 }
 
 // A comparison finds the first difference between a resource in an answer and its record.
@@ -56,6 +57,7 @@ func wrongResource(call *frontend.Call, shown, stored proto.Message) string {
 	c.namesakes(shown, stored)
 	if tagged, ok := stored.(listedRecord); ok {
 		c.namesakes(shown, tagged.GetTags())
+		c.keysOfTags(shown, tagged.GetTags())
 	}
 
 	switch shown := shown.(type) {
@@ -94,6 +96,17 @@ func (c *comparison) namesakes(shown, stored proto.Message) {
 		isHidden := c.hidesVariables && (isUnlistedTag || slices.Contains(unlistedFields, field))
 		return isHidden || derivedFields[field] || strings.HasSuffix(field, "message")
 	}))
+}
+
+// keysOfTags compares the keys of labels and annotations, which each caller reads.
+func (c *comparison) keysOfTags(shown proto.Message, stored *logv1.Tags) {
+	keys := func(tags map[string]string) string { return strings.Join(slices.Sorted(maps.Keys(tags)), " ") }
+	if holder, ok := shown.(interface{ GetAnnotations() map[string]string }); ok {
+		expectField(c, "the keys of annotations", keys(holder.GetAnnotations()), keys(stored.GetAnnotations()))
+	}
+	if holder, ok := shown.(interface{ GetLabels() map[string]string }); ok && isOfProject(shown) {
+		expectField(c, "the keys of labels", keys(holder.GetLabels()), keys(stored.GetLabels()))
+	}
 }
 
 func (c *comparison) vm(shown *blixardv1.VM, vm *logv1.VM) {

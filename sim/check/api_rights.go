@@ -204,7 +204,7 @@ func isShownGuarded(call *frontend.Call, resource any) bool {
 	return false
 }
 
-// findLeak describes a variable in an answer that its caller may not read, or returns "".
+// findLeak describes a variable or a command in an answer that its caller may not read, or returns "".
 func findLeak(call *frontend.Call) string {
 	role := principalOf(call).Role
 	if call.Answer == nil || role == adminRole {
@@ -212,15 +212,15 @@ func findLeak(call *frontend.Call) string {
 	}
 
 	_, isOfVM := call.Answer.(*blixardv1.ListVMGenerationsResponse)
-	return findVariable(call, call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.VMDetails.VM))
+	return findPrivateValue(call, call.Answer.ProtoReflect(), role, isOfVM && hidesVariables(role, call.Handler.VMDetails.VM))
 }
 
-func findVariable(call *frontend.Call, message protoreflect.Message, role logv1.Role, isHidden bool) (leak string) {
+func findPrivateValue(call *frontend.Call, message protoreflect.Message, role logv1.Role, isHidden bool) (leak string) {
 	isHidden = isHidden || hidesVariables(role, message.Interface()) || isShownGuarded(call, message.Interface())
-	if holder, ok := message.Interface().(interface{ GetEnv() map[string]string }); ok && isHidden {
-		for _, value := range world.SortedValues(holder.GetEnv()) {
-			if value != "(hidden)" {
-				return fmt.Sprintf("%v reads the value %q", role, value)
+	if isHidden {
+		for _, value := range privateValues(message.Interface()) {
+			if value != "" && value != "(hidden)" {
+				return fmt.Sprintf("%v reads the value %q of a %s", role, value, message.Descriptor().Name())
 			}
 		}
 	}
@@ -230,11 +230,34 @@ func findVariable(call *frontend.Call, message protoreflect.Message, role logv1.
 		case field.Message() == nil || field.IsMap():
 		case field.IsList():
 			for i := range value.List().Len() {
-				leak = max(leak, findVariable(call, value.List().Get(i).Message(), role, isHidden))
+				leak = max(leak, findPrivateValue(call, value.List().Get(i).Message(), role, isHidden))
 			}
 		default:
-			leak = max(leak, findVariable(call, value.Message(), role, isHidden))
+			leak = max(leak, findPrivateValue(call, value.Message(), role, isHidden))
 		}
 	}
 	return leak
+}
+
+// privateValues returns the texts of a message that users pass to a program or to a health check, and so may have a password.
+func privateValues(message proto.Message) []string {
+	switch m := message.(type) {
+	case *blixardv1.ContainerImage:
+		return slices.Concat(world.SortedValues(m.Env), m.Entrypoint, m.Args)
+	case *blixardv1.ContainerConfig:
+		return slices.Concat(world.SortedValues(m.Env), m.Entrypoint, m.Command, []string{m.WorkingDir})
+	case *blixardv1.Program:
+		return slices.Concat(world.SortedValues(m.Env), m.Argv)
+	case *blixardv1.Process:
+		return slices.Concat(world.SortedValues(m.Env), m.Argv)
+	case *blixardv1.BootImage:
+		return []string{m.Cmdline}
+	case *blixardv1.CommandProbe:
+		return m.Argv
+	case *blixardv1.HTTPProbe:
+		return []string{m.Path}
+	case interface{ GetEnv() map[string]string }:
+		return world.SortedValues(m.GetEnv())
+	}
+	return nil
 }

@@ -110,5 +110,6 @@ func labelsOf(r listedRecord) map[string]string {
 
 // isListedVolume reports whether lists and watches show a volume. They leave out own disks, and volumes without a name.
 func isListedVolume(volume *logv1.ClusterVolume) bool {
-	return volume.Owner == "" && !volume.IsStaged() && !volume.IsReplaced()
+	hasReleasedName := volume.IsReplaced() && volume.IsDeleting()
+	return volume.Owner == "" && !volume.IsStaged() && !hasReleasedName
 }

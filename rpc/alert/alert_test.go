@@ -190,3 +190,23 @@ func TestWebhookTextHasAdviceOnItsOwnLine(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestWebhookGetsOnlyWhatViewersRead(t *testing.T) {
+	unhealthy := &blixardv1.Alert{
+		Type:    vmUnhealthy,
+		Subject: "vm/web",
+		Message: "the VM web fails its health check: GET http://10.210.0.2:80/health?token=hunter2 returned 503",
+		Advice:  "see 'blixard vm get web'",
+	}
+	lost := &blixardv1.Alert{Type: hostLost, Subject: "node/n2", Message: "n2 does not respond"}
+
+	got := forWebhook("a", &blixardv1.WebhookMessage{Firing: []*blixardv1.Alert{unhealthy, lost}, Resolved: []*blixardv1.Alert{unhealthy}})
+	if strings.Contains(got.String(), "hunter2") {
+		t.Errorf("the message has the token: %v", got)
+	}
+	for _, want := range []string{"cluster a", "the VM web fails its health check: (hidden)", unhealthy.Advice, lost.Message, "Resolved: VMUnhealthy of vm/web"} {
+		if !strings.Contains(got.Text, want) {
+			t.Errorf("the text lacks %q:\n%s", want, got.Text)
+		}
+	}
+}

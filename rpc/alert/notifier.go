@@ -137,7 +137,5 @@ func (n *Notifier) send(ctx context.Context, view *cluster.State, notification *
 		return err
 	}
 
-	notification.ClusterId = view.Meta().GetClusterId()
-	notification.Text = describe(notification)
-	return Post(ctx, address, notification)
+	return Post(ctx, address, forWebhook(view.Meta().GetClusterId(), notification))
 }

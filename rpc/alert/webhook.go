@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 const maxURLBytes = 4096
@@ -61,6 +62,20 @@ func withoutURL(err error) error {
 		return withURL.Err
 	}
 	return err
+}
+
+// forWebhook returns the message for the alerts of a notification. The readers of a chat have no role in the cluster, so
+// they get only what a viewer reads. The cause of a failed health check, for example, may quote a URL with a token.
+func forWebhook(clusterID string, notification *blixardv1.WebhookMessage) *blixardv1.WebhookMessage {
+	message := &blixardv1.WebhookMessage{ClusterId: clusterID}
+	for _, alert := range notification.Firing {
+		message.Firing = append(message.Firing, resource.Reduce(alert))
+	}
+	for _, alert := range notification.Resolved {
+		message.Resolved = append(message.Resolved, resource.Reduce(alert))
+	}
+	message.Text = describe(message)
+	return message
 }
 
 // maxTextBytes leaves room for the last line below the 2,000 characters that some chat services accept.

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/sheetfile"
-	"github.com/blixard/blixard/rpc/backup/sheet"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/oci/erofs"
@@ -46,8 +45,8 @@ func (p *filePacker) packPath(path string) (*erofs.Inode, error) {
 }
 
 func (p *filePacker) packMemory(file *specfile.File) (*erofs.Inode, error) {
-	if len(file.Content) <= sheet.MaxBytes && sheet.IsIn(file.Content) {
-		return nil, errors.New("the file is a recovery sheet, which opens all backups")
+	if sheetfile.IsIn(file.Content) {
+		return nil, errors.New("the file is a recovery sheet or a saved cluster state, which no guest may read")
 	}
 	data, err := p.w.Write(bytes.NewReader(file.Content))
 	return &erofs.Inode{Mode: unix.S_IFREG | file.Mode, UID: file.UID, GID: file.GID, Data: data}, err
@@ -76,7 +75,8 @@ func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *o
 
 	var notes []string
 	for _, leftOut := range packer.sheets {
-		notes = append(notes, fmt.Sprintf("The upload leaves out the recovery sheet %q, which belongs in a safe place", leftOut))
+		noun, _ := sheetfile.Describe(leftOut)
+		notes = append(notes, fmt.Sprintf("The upload leaves out %s %q, which belongs in a safe place", noun, leftOut))
 	}
 	if leftOut := packer.leftOut; len(leftOut) > 0 {
 		notes = append(notes, fmt.Sprintf("The upload of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(leftOut), leftOut[0]))

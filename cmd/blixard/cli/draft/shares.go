@@ -27,7 +27,8 @@ func CheckShares(cli *cmdclient.Client, name string, spec *blixardv1.VMSpec, exi
 		if !slices.Contains(sharedPaths(existing.GetSpec()), source) {
 			return sheetfile.Refusal(sheet, "the live share "+source)
 		}
-		warning := fmt.Sprintf("Warning: %s can read the recovery sheet %s, which opens all backups. Move that file to a safe place.", name, sheet)
+		noun, why := sheetfile.Describe(sheet)
+		warning := fmt.Sprintf("Warning: %s can read %s %s. Move it to a safe place, because %s.", name, noun, sheet, why)
 		fmt.Fprintln(cli.Err, output.OneLine(warning))
 	}
 	return nil

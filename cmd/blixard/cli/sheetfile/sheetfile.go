@@ -2,6 +2,8 @@
 //
 // A sheet opens all backups, so no guest, image or Nix store may get one. Release 0.1.0 wrote the sheet into the working
 // directory, which is often a project, and users rename files. So a sheet is recognised by its content.
+//
+// The file of 'cluster save-state' has the key of the CA, so all functions that look for a sheet also find such a file.
 package sheetfile
 
 import (
@@ -10,6 +12,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
 
 	"golang.org/x/sys/unix"
 
@@ -44,21 +47,34 @@ func DefaultPath() (string, error) {
 	return filepath.Join(account.HomeDir, ".config", "blixard", name), nil
 }
 
+// stateLine begins a saved state of any format: see cluster.BackupMagic.
+var stateLine = regexp.MustCompile(`^blixard\sbackup\s\d+\n`)
+
+// IsIn reports whether the content of a file is a sheet.
+func IsIn(content []byte) bool {
+	return stateLine.Match(content) || (len(content) <= sheet.MaxBytes && sheet.IsIn(content))
+}
+
 // Is reports whether an open file is a sheet. It does not change the file offset.
 func Is(f *os.File) bool {
+	head, size := readHead(f)
+	return stateLine.Match(head) || (size <= sheet.MaxBytes && sheet.IsIn(head))
+}
+
+// readHead returns the first bytes of a regular file, and its size.
+func readHead(f *os.File) (head []byte, size int64) {
 	const headBytes = 8 << 10 // the password is among the first lines
-	if info, err := f.Stat(); err != nil || !mayBeSheet(info) {
-		return false
+	info, err := f.Stat()
+	if err != nil || !mayBeSheet(info) {
+		return nil, 0
 	}
-	head := make([]byte, headBytes)
+	head = make([]byte, headBytes)
 	n, _ := f.ReadAt(head, 0) // the caller's own read reports an error
-	return sheet.IsIn(head[:n])
+	return head[:n], info.Size()
 }
 
 // mayBeSheet also keeps the files of /proc from being read, which have the size 0.
-func mayBeSheet(info fs.FileInfo) bool {
-	return info.Mode().IsRegular() && info.Size() > 0 && info.Size() <= sheet.MaxBytes
-}
+func mayBeSheet(info fs.FileInfo) bool { return info.Mode().IsRegular() && info.Size() > 0 }
 
 // IsAt reports whether a path is a regular file with a sheet. For a file that this user can't read, such as one that
 // 'sudo blixard' has written, only the name counts.
@@ -113,12 +129,24 @@ func Refuse(path, receiver string) error {
 	return nil
 }
 
+// Describe returns what a file is that this package has found, and why it is secret.
+func Describe(path string) (noun, why string) {
+	if f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0); err == nil {
+		defer f.Close()
+		if head, _ := readHead(f); stateLine.Match(head) {
+			return "the saved cluster state", "the file has the private key of the cluster's CA, and the variables of all VMs"
+		}
+	}
+	return "the recovery sheet", "the sheet has the password of the backups, which contain all data and secrets"
+}
+
 // Refusal returns the error for a sheet that a receiver, such as "the image", would get.
 func Refusal(path, receiver string) *failure.Failure {
+	noun, why := Describe(path)
 	return &failure.Failure{
 		Code: failure.ExitConflict,
-		What: output.OneLine(receiver + " would get the recovery sheet " + path),
-		Why:  "the sheet has the password of the backups, which contain all data and secrets",
+		What: output.OneLine(receiver + " would get " + noun + " " + path),
+		Why:  why,
 		Next: "move that file to a safe place, such as your password manager, and repeat the command",
 	}
 }

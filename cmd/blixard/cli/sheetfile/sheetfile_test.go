@@ -4,8 +4,10 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/cluster"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/sheet"
 	"github.com/blixard/blixard/vmm/durable"
@@ -61,5 +63,33 @@ func TestFindBeginsAtTheTop(t *testing.T) {
 	}
 	if got := Find(dir, 3); got != dir+"/z" {
 		t.Errorf("with a sheet at the top: got %q", got)
+	}
+}
+
+func TestSavedStateIsRefusedLikeASheet(t *testing.T) {
+	for _, c := range []struct {
+		name, content string
+		isState       bool
+	}{
+		{name: "small state", content: cluster.BackupMagic + "records", isState: true},
+		{name: "state above the size of a sheet", content: cluster.BackupMagic + strings.Repeat("r", sheet.MaxBytes), isState: true},
+		{name: "state of a later format", content: "blixard backup 100\nrecords", isState: true},
+		{name: "script", content: "blixard backup create\n"},
+		{name: "text that quotes the first line", content: "It begins with\n" + cluster.BackupMagic},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir := t.TempDir()
+			if err := os.WriteFile(dir+"/notes", []byte(c.content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			err := Refuse(dir, "the build")
+			if (err != nil) != c.isState || IsIn([]byte(c.content)) != c.isState {
+				t.Fatalf("Refuse returns %v, and IsIn %t", err, IsIn([]byte(c.content)))
+			}
+			if err != nil && !strings.Contains(err.Error(), "the build would get the saved cluster state "+dir+"/notes") {
+				t.Error(err)
+			}
+		})
 	}
 }

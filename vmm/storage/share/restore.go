@@ -112,7 +112,7 @@ func (s Share) Stage(id uint64, data io.Reader, leftOut func(what, name string))
 		}
 
 		if isFile {
-			if err := unix.Renameat(int(target.Fd()), top.Name, int(target.Fd()), contentName); err != nil {
+			if err := durable.Rename(filepath.Join(pathOf(target), top.Name), filepath.Join(pathOf(target), contentName)); err != nil {
 				return err
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // lackingPath is a path that a VM writes on its host, and that its backup lacks although the path has not opted out.
@@ -26,20 +27,47 @@ func (d *draft) sharesToCapture() (host *logv1.Node, shares []*hostv1.CaptureVol
 		return nil, nil
 	}
 
-	paths := backup.PathsOf(d.view, vm)
-	for _, image := range paths.Images {
-		d.lacking = append(d.lacking, lackingPath{path: image, why: "no backup contains a disk at a path of the host", isImage: true})
-	}
-
 	host = backup.HostOfPaths(d.view, vm)
-	for _, share := range paths.Shares {
-		if why := hostapi.WhyNoShares(host); why != "" {
-			d.lacking = append(d.lacking, lackingPath{path: share.Path, why: why})
-		} else {
-			shares = append(shares, &hostv1.CaptureVolume{Uid: backup.ShareUID(vm.Name, share.Path), Share: hostapi.ShareOf(vm, share)})
+	var handled []string
+	for _, version := range d.withRunningVersion(vm) {
+		paths := backup.PathsOf(d.view, version)
+		for _, image := range paths.Images {
+			if !bootspec.Within(image, handled) {
+				handled = append(handled, image)
+				d.lacking = append(d.lacking, lackingPath{path: image, why: "no backup contains a disk at a path of the host", isImage: true})
+			}
+		}
+
+		for _, share := range paths.Shares {
+			if bootspec.Within(share.Path, handled) {
+				continue
+			}
+			handled = append(handled, share.Path)
+
+			if why := hostapi.WhyNoShares(host); why != "" {
+				d.lacking = append(d.lacking, lackingPath{path: share.Path, why: why})
+			} else {
+				shares = append(shares, &hostv1.CaptureVolume{Uid: backup.ShareUID(vm.Name, share.Path), Share: hostapi.ShareOf(version, share)})
+			}
 		}
 	}
 	return host, shares
+}
+
+// withRunningVersion returns a VM, and then the VM with the spec that its guest runs, if that is an earlier one. After an
+// update, the guest writes its old paths until the next start, which may be months away.
+func (d *draft) withRunningVersion(vm *logv1.VM) []*logv1.VM {
+	history := d.view.History(vm.Name)
+	i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == vm.Status.GetSpecGeneration() })
+	if i < 0 || vm.Deallocated {
+		return []*logv1.VM{vm}
+	}
+
+	running := logv1.Shallow(vm)
+	running.Runner = history[i].Runner
+	running.Spec = logv1.Shallow(history[i].Spec)
+	running.Spec.BackupExclude = slices.Concat(running.Spec.BackupExclude, vm.Spec.BackupExclude)
+	return []*logv1.VM{vm, running}
 }
 
 // describeLacking returns a clause for each lacking path, and the next step. Both are empty for a complete backup.

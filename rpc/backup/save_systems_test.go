@@ -3,6 +3,7 @@ package backup_test
 import (
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -24,8 +25,8 @@ func nixosSpec() *blixardv1.VMSpec {
 	}
 }
 
-// newSystemScene adds the NixOS VM web, whose host has built rpctest.StorePath.
-func newSystemScene(t *testing.T) *saveScene {
+// newSystemScene adds the NixOS VM web, whose host has built rpctest.StorePath. A module has added the shares.
+func newSystemScene(t *testing.T, shares ...string) *saveScene {
 	s := newSaveScene(t)
 	s.host.system = strings.Repeat("a system ", 100_000)
 	s.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: nixosSpec()}}})
@@ -35,7 +36,7 @@ func newSystemScene(t *testing.T) *saveScene {
 	built := &logv1.Observation{
 		Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Sequence: 1, Attempt: 1, Phase: logv1.Phase_PHASE_RUNNING,
 		SpecGeneration: 1, BuiltGeneration: 1, AssignmentRevision: vm.AssignmentRevision,
-		Lease: vm.Placement.TargetLease, LeaseMs: vm.Placement.TargetLeaseMs, Runner: &logv1.Runner{StorePath: rpctest.StorePath},
+		Lease: vm.Placement.TargetLease, LeaseMs: vm.Placement.TargetLeaseMs, Runner: &logv1.Runner{StorePath: rpctest.StorePath, HostShares: shares},
 	}
 	report := &logv1.HostReportOp{NodeId: host.Id, BootId: host.Host.BootId, Epoch: host.Host.Epoch, Observations: []*logv1.Observation{built}}
 	s.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
@@ -147,5 +148,17 @@ func TestOwnerOptsOutOfSystemWithoutNewGeneration(t *testing.T) {
 	s.save(corebackup.Task{Subject: corebackup.Subject{Kind: corebackup.KindCluster}})
 	if generation := s.world.State.VM("web").SpecGeneration; s.host.exports > 0 || generation != 1 {
 		t.Errorf("the system was read %d times, and the VM has the generation %d", s.host.exports, generation)
+	}
+}
+
+func TestBackupHasAShareThatOnlyTheRunningSpecWrites(t *testing.T) {
+	s := newSystemScene(t, "/srv/data")
+	s.updateWeb(func(spec *blixardv1.VMSpec) {
+		spec.GetNixos().Disks = []*blixardv1.NixosDisk{{Path: "var.img", MountPoint: "/var", SizeBytes: 64 << 20}}
+	})
+
+	result := s.save(s.webTask())
+	if !slices.Equal(s.host.shares, []string{"/srv/data"}) {
+		t.Errorf("the backup has the shares %v, and the warning %q", s.host.shares, result.Warning)
 	}
 }

@@ -38,9 +38,17 @@ type letterHost struct {
 	system        string
 	exportFailure error
 	exports       int
+	// shares has the paths that captures have asked for.
+	shares []string
 }
 
 func (h *letterHost) CaptureDisks(_ context.Context, _ *logv1.Node, req *hostv1.CaptureDisksRequest, receive func(*hostv1.CaptureDisksResponse) error) error {
+	for _, volume := range req.Volumes {
+		if volume.Share != nil {
+			h.shares = append(h.shares, volume.Share.Path)
+		}
+	}
+
 	parent := req.Volumes[0].ParentToken
 	var changed hostv1.PieceSet
 	for i := range parent {

@@ -133,6 +133,12 @@ func (h *Host) checkShareReplaceable(_ context.Context, wanted *hostv1.HostShare
 		return err
 	}
 	resp.ResolvedPath = strings.ToValidUTF8(found.Path, "?")
+
+	// The daemon would continue with an old copy of its state and of all disks.
+	if state, err := isolate.ResolveExisting(h.cfg.StateDir); err == nil && bootspec.Within(state, []string{found.Path}) {
+		return errors.New("it contains the data directory of Blixard")
+	}
+
 	resp.Exists, err = found.CheckReplaceable()
 	return err
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
@@ -203,5 +204,21 @@ func TestShareOfUserNeedsGrant(t *testing.T) {
 		if err = errors.Join(err, s.checkPaths(list)); (err == nil) != (share == granted) {
 			t.Errorf("%v: %v", share, err)
 		}
+	}
+}
+
+func TestShareWithTheDataOfTheDaemonIsNotReplaced(t *testing.T) {
+	home := t.TempDir()
+	h := &Host{cfg: Config{AllowPaths: []string{home}, StateDir: filepath.Join(home, "project", "blixard", "host")}}
+	obstacleOf := func(name string) string {
+		share := &hostv1.HostShare{Path: filepath.Join(home, name)}
+		return h.InspectShare(t.Context(), &hostv1.InspectShareRequest{Share: share, ForRestore: true}).Obstacle
+	}
+
+	if obstacle := obstacleOf("project"); !strings.Contains(obstacle, "data directory") {
+		t.Errorf("the obstacle is %q", obstacle)
+	}
+	if obstacle := obstacleOf("other"); obstacle != "" {
+		t.Errorf("another share has the obstacle %q", obstacle)
 	}
 }

@@ -36,6 +36,8 @@ type plannedShare struct {
 	host   *logv1.Node
 	target *hostv1.HostShare
 	found  *hostv1.InspectShareResponse
+	// chosen is the backup that the share's VM gets. It is newer than the content if it has skipped the share.
+	chosen *logv1.BackupSummary
 
 	isStaged, isSwapped bool
 }
@@ -98,6 +100,13 @@ func (p *plan) addSharesOf(vm *plannedVM) error {
 			}
 		}
 	}
+
+	// The guest may have run an earlier spec than that of the backup.
+	for _, saved := range vm.backup.Volumes {
+		if corebackup.IsShare(saved) && !paths.Saves(saved.Name) && !p.req.Isolated {
+			p.note("%s keeps its present files. %s copies those of the backup.", saved.Name, exportCommand(content{vm.backup, saved}).Quoted())
+		}
+	}
 	return nil
 }
 
@@ -119,6 +128,11 @@ func exportCommand(data content) advice.Command {
 		"--share", data.saved.Name, "--to", "DIRECTORY")
 }
 
+// restoreAgainCommand returns the command that restores only one VM. A restore is backed up at once, so it names the backup.
+func restoreAgainCommand(backup *logv1.BackupSummary) advice.Command {
+	return advice.Blixard("backup", "restore", "vm/"+backup.Name, "--at", fmt.Sprintf("%.8s", backup.Id))
+}
+
 func (p *plan) addShareInPlace(vm *plannedVM, data content) error {
 	if err := p.checkNotMissing(data.backup); err != nil {
 		return err
@@ -129,14 +143,17 @@ func (p *plan) addShareInPlace(vm *plannedVM, data content) error {
 	present := corebackup.PathsOf(p.state, vm.present).Shares
 	position := slices.IndexFunc(present, func(share bootspec.PathUse) bool { return share.Path == path })
 	if position < 0 {
-		// This restore is backed up at once, so the next one must name its backup.
-		again := advice.Blixard("backup", "restore", "vm/"+vm.backup.Name, "--at", fmt.Sprintf("%.8s", vm.backup.Id))
-		p.omit(export+"; or give the VM that share, as by a deploy, and restore again with "+again.Quoted(),
+		p.omit(export+"; or give the VM that share, as by a deploy, and restore again with "+restoreAgainCommand(vm.backup).Quoted(),
 			"the share %s is not restored, because no present VM %s writes it", path, vm.op.Name)
 		return nil
 	}
 
-	share := &plannedShare{content: data, host: corebackup.HostOfPaths(p.state, vm.present), target: hostapi.ShareOf(vm.present, present[position])}
+	share := &plannedShare{
+		content: data,
+		host:    corebackup.HostOfPaths(p.state, vm.present),
+		target:  hostapi.ShareOf(vm.present, present[position]),
+		chosen:  vm.backup,
+	}
 	found, err := p.inspectShare(share.host, share.target)
 	if err != nil {
 		return err
@@ -146,12 +163,22 @@ func (p *plan) addShareInPlace(vm *plannedVM, data content) error {
 		return nil
 	}
 	share.found = found
+	if p.hasRepository(share) {
+		p.omit(export, "the share %s of %s is not restored: it contains the repository, which would lose its newer backups", path, vm.op.Name)
+		return nil
+	}
 
 	if data.backup != vm.backup {
 		p.note("The backup of %s lacks the share %s, which comes from an earlier backup.", vm.op.Name, path)
 	}
 	p.addOutermost(share)
 	return nil
+}
+
+// hasRepository reports whether the backups are in a directory inside of a share.
+func (p *plan) hasRepository(share *plannedShare) bool {
+	settings := p.state.BackupConfig().GetSettings()
+	return settings.GetServer() == share.host.Name && bootspec.Within(settings.GetTarget(), []string{share.path(), share.found.ResolvedPath})
 }
 
 // addOutermost plans a share, unless the share of another VM contains it. Of two with the same path, the newer one stays.
@@ -162,10 +189,30 @@ func (p *plan) addOutermost(share *plannedShare) {
 		}
 		return outer.found.ResolvedPath != inner.found.ResolvedPath || !outer.backup.Time.AsTime().Before(inner.backup.Time.AsTime())
 	}
-	if slices.ContainsFunc(p.shares, func(other *plannedShare) bool { return covers(other, share) }) {
+	if i := slices.IndexFunc(p.shares, func(other *plannedShare) bool { return covers(other, share) }); i >= 0 {
+		p.reportCovered(p.shares[i], share)
 		return
 	}
-	p.shares = append(slices.DeleteFunc(p.shares, func(other *plannedShare) bool { return covers(share, other) }), share)
+
+	var remaining []*plannedShare
+	for _, other := range p.shares {
+		if covers(share, other) {
+			p.reportCovered(share, other)
+		} else {
+			remaining = append(remaining, other)
+		}
+	}
+	p.shares = append(remaining, share)
+}
+
+// reportCovered reports a share that gets its files as a part of a larger one. Suppose that web shares the project's directory,
+// and db its subdirectory data. The backup of web has not paused db, and may be weeks older if later ones have skipped the share.
+func (p *plan) reportCovered(outer, inner *plannedShare) {
+	if outer.found.ResolvedPath == inner.found.ResolvedPath {
+		return
+	}
+	p.omit("run "+restoreAgainCommand(inner.chosen).Quoted()+" to give that VM the files of its own backup",
+		"the share %s of %s gets its files from the backup of %s, which is from another moment", inner.path(), inner.chosen.Name, outer.chosen.Name)
 }
 
 // usersOfShares returns the VMs of a state whose guests may read or write a file that the plan replaces.

@@ -1,11 +1,13 @@
 package restore
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 
 	corebackup "github.com/blixard/blixard/core/backup"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -114,4 +116,38 @@ func TestShareThatHasOptedOutKeepsItsData(t *testing.T) {
 	s.do(`update_vm { name: "db" spec { %s shares { tag: "a" source: "/srv/data" } backup_exclude: "/srv/data" } }`, withDisk)
 
 	s.wantShares(`name: "db"`, "")
+}
+
+func TestShareInsideOfTheShareOfAnotherVMIsReported(t *testing.T) {
+	for _, inner := range []string{"shop-a", "shop-c"} { // planned before and after the outer share
+		s := newScene(t)
+		for name, path := range map[string]string{"shop-b": "/srv/shop", inner: "/srv/shop/data"} {
+			s.do(`project: "shop" tags { annotations { key: %q value: "{}" } }
+				create_vm { name: %q share_node_id: 1 spec { %s shares { tag: "a" source: %q } } }`, vmspec.RecordAnnotation, name, withDisk, path)
+		}
+		s.backUpWithShares("shop-b", "/srv/shop")
+		s.backUpWithShares(inner, "/srv/shop/data")
+
+		p := s.wantShares(`name: "shop"`, "/srv/shop/data of "+inner+" gets its files from the backup of shop-b", "/srv/shop@1")
+		if want := "backup restore vm/" + inner + " --at 00000002"; !strings.Contains(fmt.Sprint(p.omissions), want) {
+			t.Errorf("%v lacks %q", p.omissions, want)
+		}
+		s.wantShares(fmt.Sprintf(`name: %q backup_ids: "00000002"`, inner), "", "/srv/shop/data@2")
+	}
+}
+
+func TestShareWithTheRepositoryIsNotReplaced(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"web": `source: "/srv/shop"`})
+	s.do(`enable_backups { encrypted_credentials: "sealed"
+		settings { target: "/srv/shop/backups" server: "n1" repository_id: "a" schedule: "03:00" retention {} } }`)
+	s.backUpWithShares("web", "/srv/shop")
+
+	s.wantShares(`name: "web"`, "contains the repository")
+}
+
+func TestPlanNamesASavedShareThatTheSpecLacks(t *testing.T) {
+	s := newSharingScene(t, map[string]string{"db": `source: "/srv/new"`})
+	s.backUpWithShares("db", "/srv/new", "/srv/old")
+
+	wantNote(t, s.wantShares(`name: "db"`, "", "/srv/new@1"), "--share /srv/old --to")
 }

@@ -21,6 +21,7 @@ func (p *Plan) planBackups() error {
 		return nil
 	}
 
+	earlierWarnings := len(p.Warnings)
 	for _, c := range p.Changes() {
 		isChanged := c.Updates() || c.startsProgram() || c.Deletes()
 		if !isChanged || isDeleted(c.Before) || c.record.OneOff {
@@ -34,7 +35,7 @@ func (p *Plan) planBackups() error {
 	for _, name := range p.BackupVMs {
 		addOnce(&p.Notes, "%s is backed up first.", name)
 	}
-	if len(p.BackupVMs)+len(p.BackupVolumes) == 0 && p.HasChanges() {
+	if len(p.BackupVMs)+len(p.BackupVolumes) == 0 && len(p.Warnings) == earlierWarnings && p.HasChanges() {
 		p.Notes = append(p.Notes, "--backup has no data to save.")
 	}
 	return nil
@@ -57,6 +58,7 @@ func (p *Plan) planBackupOf(c *Change) error {
 			addOnce(&p.BackupVolumes, "%s", volume.Name)
 		}
 	}
+	p.planBackupOfNewShares(c)
 	if c.Creates() {
 		return nil
 	}
@@ -73,7 +75,7 @@ func (p *Plan) planBackupOf(c *Change) error {
 	if old.Backup == calendar.Off {
 		return refuse("first deploy only the new schedule, or leave out --backup", "--backup can't save %s, because its backups are still off", c.Name)
 	}
-	p.BackupVMs = append(p.BackupVMs, c.Name)
+	addOnce(&p.BackupVMs, "%s", c.Name)
 
 	switch {
 	case c.record.Backup != "":
@@ -83,6 +85,26 @@ func (p *Plan) planBackupOf(c *Change) error {
 		c.record.Backup = p.Options.Saved[c.Name]
 	}
 	return nil
+}
+
+// planBackupOfNewShares covers the shares that a VM gets with the deploy. Hosts save a share only with a VM that has it already.
+func (p *Plan) planBackupOfNewShares(c *Change) {
+	for _, share := range vmspec.BackupPathsOf(c.Spec, nil, nil).Shares {
+		saves := func(vm *blixardv1.VM) bool {
+			spec := vm.GetEffectiveSpec()
+			hasBackups := !isDeleted(vm) && spec.GetBackup() != calendar.Off && !spec.GetDeleteAfterEnd()
+			return hasBackups && vmspec.BackupPathsOf(spec, nil, nil).Saves(share.Path)
+		}
+		if c.Deletes() || saves(c.Before) {
+			continue
+		}
+
+		if other := find(p.cluster.VMs, saves); other != nil {
+			addOnce(&p.BackupVMs, "%s", other.Name)
+		} else {
+			addOnce(&p.Warnings, "--backup can't save what %s has now, because no VM with backups shares it yet.", share.Path)
+		}
+	}
 }
 
 // releaseBackup adds the task that ends the restore point of a VM whose version has proved to work. It must not wait for

@@ -125,3 +125,24 @@ func TestRestorePointEndsBeforeTheWaitForCopies(t *testing.T) {
 		t.Errorf("the backup is forgotten in task %d, and the wait is task %d", forgets, waits)
 	}
 }
+
+func TestBackupCoversAShareThatIsNewToItsVM(t *testing.T) {
+	sharing := func(name, path string) *Service {
+		s := service(name, "i:1")
+		s.Spec.Shares = []*blixardv1.Share{{Tag: "a", Source: path, MountPoint: "/data"}}
+		return s
+	}
+	c := newFake(t, 1)
+	const warning = "--backup can't save what /srv/data has now"
+	if plan := c.plan(shop(sharing("db", "/srv/data")), Options{Backup: true}); !strings.Contains(fmt.Sprint(plan.Warnings), warning) {
+		t.Errorf("without a VM that has the share, the warnings are %v", plan.Warnings)
+	}
+
+	c.rollOut(shop(sharing("db", "/srv/data")), Options{}, breakage{})
+	db := named(c.VMs, "db")
+	db.EffectiveSpec = db.Spec
+	plan := c.plan(shop(sharing("db", "/srv/data"), sharing("migrate", "/srv/data/tables")), Options{Backup: true})
+	if !slices.Equal(plan.BackupVMs, []string{"db"}) || strings.Contains(fmt.Sprint(plan.Warnings), "--backup") {
+		t.Errorf("the deploy saves %v, with the warnings %v", plan.BackupVMs, plan.Warnings)
+	}
+}

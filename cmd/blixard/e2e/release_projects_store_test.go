@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -256,7 +257,11 @@ func (s *scene) storeContainers() {
 	s.Must("image", "load", "-i", image.writeLayout(s.t), "--name", "idle")
 
 	putFile(s.t, s.path(storedRunFiles, "first"), "local")
-	s.Must(append([]string{"run", "-d"}, s.boxArgs("box")...)...)
+	boxSource := storedBoxVolume
+	if s.copiesRunFiles() {
+		boxSource = s.path(storedRunFiles)
+	}
+	s.Must(append([]string{"run", "-d"}, boxArgs("box", boxSource)...)...)
 
 	// Unlike the first writable layer, those of later images have a number.
 	image.config.Env = []string{"VERSION=2"}
@@ -272,6 +277,9 @@ func (s *scene) storeContainers() {
 	orPanic(exec.Command("find", s.path(storedShop), "-exec", "touch", "--date=2026-01-01", "{}", "+").Output())
 	s.Must("deploy", "-y", s.path(storedShop))
 
+	if boxSource == storedBoxVolume {
+		s.Must("cp", s.path(storedRunFiles, "first"), "box:/local/first")
+	}
 	source := filepath.Join(s.t.TempDir(), "file")
 	for _, file := range storedFiles {
 		putFile(s.t, source, file)
@@ -284,9 +292,18 @@ func (s *scene) storeContainers() {
 
 const storedPod = "web-pod"
 
-// boxArgs returns the arguments of 'run' for a container with a local directory.
-func (s *scene) boxArgs(name string) []string {
-	return []string{"--name", name, "-m", "64m", "--size", "32m", "--restart", "always", "-v", s.path(storedRunFiles) + ":/local", "idle"}
+// storedBoxVolume has the files of storedRunFiles, unless the release has created a volume for them.
+const storedBoxVolume = "box-files"
+
+// copiesRunFiles reports whether the client copies a writable directory of 'run' into a volume. Later releases refuse
+// a directory that they can't share.
+func (s *scene) copiesRunFiles() bool {
+	return slices.Contains(strings.Fields(s.Must("version")), "0.1.0")
+}
+
+// boxArgs returns the arguments of 'run' for a container with a volume or a local directory.
+func boxArgs(name, source string) []string {
+	return []string{"--name", name, "-m", "64m", "--size", "32m", "--restart", "always", "-v", source + ":/local", "idle"}
 }
 
 // idleProgram returns a program that prints storedGreeting, and waits. An image with a C library would be too large to keep.

@@ -218,10 +218,14 @@ func (s *scene) checkStoredFiles() {
 func (s *scene) checkRunVolume() {
 	box, _ := s.VM("box")
 	i := slices.IndexFunc(box.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool { return mount.MountPoint == "/local" })
-	flag := box.Spec.Volumes[i].Volume + ":/local"
+	volume := box.Spec.Volumes[i].Volume
+	if volume == storedBoxVolume { // only 0.1.0 has created volumes for such directories
+		return
+	}
 
 	s.Must("vm", "stop", "box")
-	s.Fails(failure.ExitError, []string{"an earlier run", "-v " + flag}, append([]string{"create"}, s.boxArgs("next")...)...)
+	flag := volume + ":/local"
+	s.Fails(failure.ExitError, []string{"an earlier run", "-v " + flag}, append([]string{"create"}, boxArgs("next", s.path(storedRunFiles))...)...)
 	s.Must("create", "--name", "next", "-m", "64m", "--size", "32m", "-v", flag, "idle")
 }
 

@@ -22,7 +22,14 @@ type Shares interface {
 
 // ShareOf returns a share of a VM for a call to its host. The VM may be nil.
 func ShareOf(vm *logv1.VM, share bootspec.PathUse) *hostv1.HostShare {
-	return &hostv1.HostShare{Path: share.Path, User: share.User, Runner: vm.GetRunner().GetStorePath()}
+	out := &hostv1.HostShare{Path: share.Path, User: share.User, Runner: vm.GetRunner().GetStorePath()}
+	for _, use := range bootspec.DataUses(vm.GetSpec(), vm.GetRunner()) {
+		isInner := use.Path != share.Path && bootspec.Within(use.Path, []string{share.Path})
+		if isInner && !use.ReadOnly && !vmspec.IsExcludedFromBackups(vm.GetSpec(), use) {
+			out.InnerPaths = append(out.InnerPaths, use.Path)
+		}
+	}
+	return out
 }
 
 // WhyNoShares returns why no call can save or restore the shares of a host, which may be nil, or "".

@@ -51,6 +51,10 @@ func (h *Host) findShare(wanted *hostv1.HostShare, links linkPolicy) (share.Shar
 	}
 
 	resolved, err := h.resolveShare(path, links)
+	if err == nil && links == followLinks {
+		err = checkContains(resolved, wanted.InnerPaths)
+	}
+
 	found := share.Share{Path: resolved}
 	if wanted.Runner != "" {
 		shares, sharesErr := nix.Shares(wanted.Runner)
@@ -62,6 +66,17 @@ func (h *Host) findShare(wanted *hostv1.HostShare, links linkPolicy) (share.Shar
 		}
 	}
 	return found, err
+}
+
+// checkContains returns an error if a link leads from a directory to the data of an inner share. An archive has only the link.
+func checkContains(dir string, innerPaths []string) error {
+	for _, inner := range innerPaths {
+		target, err := isolate.ResolveExisting(inner)
+		if err == nil && !bootspec.Within(target, []string{dir}) {
+			return fmt.Errorf("its inner share %s is a link to %s, so share that path instead", inner, target)
+		}
+	}
+	return nil
 }
 
 // resolveShare returns an allowed path without the links that the policy permits.

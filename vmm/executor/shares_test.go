@@ -222,3 +222,24 @@ func TestShareWithTheDataOfTheDaemonIsNotReplaced(t *testing.T) {
 		t.Errorf("another share has the obstacle %q", obstacle)
 	}
 }
+
+func TestShareWithALinkToAnInnerShareIsNotSaved(t *testing.T) {
+	home := t.TempDir()
+	app := filepath.Join(home, "app")
+	err := errors.Join(os.MkdirAll(filepath.Join(app, "cache"), 0o700), os.Symlink(home, filepath.Join(app, "data")))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	h := &Host{cfg: Config{AllowPaths: []string{home}}}
+	find := func(inner string) error {
+		_, err := h.findShare(&hostv1.HostShare{Path: app, InnerPaths: []string{filepath.Join(app, inner)}}, followLinks)
+		return err
+	}
+	if err := find("cache"); err != nil {
+		t.Errorf("a directory inside the share: %v", err)
+	}
+	if err := find("data"); err == nil || !strings.Contains(err.Error(), "is a link to") {
+		t.Errorf("a link out of the share: %v", err)
+	}
+}

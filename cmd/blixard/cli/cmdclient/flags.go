@@ -103,6 +103,21 @@ func (f *Flags) OutputDir() (string, error) {
 	return dir, nil
 }
 
+// checkTLSComplete returns an error if only some of the --tls flags are set.
+func (f *Flags) checkTLSComplete() error {
+	hasAll := f.TLSCert != "" && f.TLSKey != "" && f.TLSCA != ""
+	hasNone := f.TLSCert == "" && f.TLSKey == "" && f.TLSCA == ""
+	if hasAll || hasNone {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: "--tls-cert, --tls-key and --tls-ca are needed together",
+		Next: "with BLIXARD_TOKEN or a context, which identify the CA themselves, leave out those flags, " +
+			"and unset BLIXARD_TLS_CA, BLIXARD_TLS_CERT and BLIXARD_TLS_KEY; with a client certificate, set all three",
+	}
+}
+
 // credentials returns what a command shows to servers, and the servers that belong to that. The first
 // of these counts: the --tls flags, --context, BLIXARD_TOKEN, the current context. The node of this
 // machine needs no credentials, so both results are nil for it.
@@ -111,6 +126,9 @@ func (f *Flags) credentials(node Demand) (*mtls.TLS, []string, error) {
 		return nil, nil, nil
 	}
 
+	if err := f.checkTLSComplete(); err != nil {
+		return nil, nil, err
+	}
 	tls, err := mtls.LoadTLS(f.TLSCert, f.TLSKey, f.TLSCA)
 	if err != nil {
 		return nil, nil, failure.Usagef("%v", err)

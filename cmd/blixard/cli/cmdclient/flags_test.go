@@ -2,7 +2,10 @@ package cmdclient
 
 import (
 	"slices"
+	"strings"
 	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
 func TestParseServersAddsDefaultPort(t *testing.T) {
@@ -20,5 +23,13 @@ func TestParseServersAddsDefaultPort(t *testing.T) {
 		if got, err := ParseServers([]string{bad}); err == nil {
 			t.Errorf("%q is taken as %q", bad, got)
 		}
+	}
+}
+
+func TestCAWithoutCertificateHasAdvice(t *testing.T) {
+	t.Parallel()
+	_, _, err := (&Flags{TLSCA: "ca.pem"}).credentials(Demand{})
+	if err == nil || !strings.Contains(failure.AsFailure(err).Next, "unset BLIXARD_TLS_CA") {
+		t.Errorf("got %#v", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -216,9 +217,26 @@ func (c *diskRestoreCmd) restoreAsNewVolume(cli *cmdclient.Client, disk *blixard
 			return err
 		}
 
-		fmt.Fprintf(cli.Err, "The volume has one copy. A deploy of its project adds the others, and so does 'blixard volume update %s --copies 2'.\n", name)
+		const stale = true
+		nodes, _ := cli.ListNodes(stale) // the volume is restored, so an error only shortens the advice
+		fmt.Fprintln(cli.Err, describeSingleCopy(name, nodes.GetNodes()))
 		return nil
 	})
+}
+
+// describeSingleCopy returns the note for a restored volume. It advises more copies only if the cluster has hosts for them.
+func describeSingleCopy(volume string, nodes []*blixardv1.Node) string {
+	hosts := 0
+	for _, node := range nodes {
+		if node.GetStatus().GetHost() && node.Status.Phase != blixardv1.NodePhase_NODE_PHASE_LOST {
+			hosts++
+		}
+	}
+	if hosts < 2 {
+		return "The volume has one copy."
+	}
+	return "The volume has one copy. A deploy of its project adds the others, and so does " +
+		advice.Blixard("volume", "update", volume, "--copies", "2").Quoted() + "."
 }
 
 type diskPurgeCmd struct {

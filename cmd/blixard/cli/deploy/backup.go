@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -72,10 +71,8 @@ func measureNewShare(cli *cmdclient.Client, spec *blixardv1.VMSpec, share *blixa
 	}
 
 	share.Problem = ""
-	if usage, err := draft.MeasureDirectory(cli.Terminal, share.Path); err == nil {
-		share.SizeBytes = &usage.Bytes
-	} else if info, err := os.Stat(share.Path); err == nil && info.Mode().IsRegular() {
-		share.SizeBytes = new(uint64(info.Size()))
+	if bytes, err := draft.MeasureShare(cli.Terminal, share.Path); err == nil {
+		share.SizeBytes = &bytes
 	}
 }
 

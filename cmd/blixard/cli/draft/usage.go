@@ -3,6 +3,7 @@ package draft
 import (
 	"archive/tar"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"syscall"
 
@@ -13,6 +14,8 @@ import (
 type Usage struct {
 	Files uint64 // including directories and symbolic links
 	Bytes uint64 // in whole blocks, including holes
+	// AllocatedBytes is the space that the files of a directory use now, without holes.
+	AllocatedBytes uint64
 }
 
 // The file system of a volume has these blocks, and a fixed number of inodes for its size.
@@ -58,12 +61,27 @@ func MeasureDirectory(t *output.Terminal, dir string) (Usage, error) {
 		}
 
 		usage.add(info.Size())
+		usage.AllocatedBytes += allocatedBytes(info)
 		if usage.Files%1000 == 0 {
 			progress.Set("measuring %s: %d files", dir, usage.Files)
 		}
 		return nil
 	})
 	return usage, err
+}
+
+// MeasureShare returns the space that a directory or a file uses, as a host measures it for a backup.
+func MeasureShare(t *output.Terminal, path string) (uint64, error) {
+	if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+		return allocatedBytes(info), nil
+	}
+	usage, err := MeasureDirectory(t, path)
+	return usage.AllocatedBytes, err
+}
+
+func allocatedBytes(info fs.FileInfo) uint64 {
+	const statBlockBytes = 512
+	return uint64(info.Sys().(*syscall.Stat_t).Blocks) * statBlockBytes
 }
 
 // isFirstLink reports whether a file is not another name for one in linked, and adds the file if it has several names.

@@ -40,3 +40,18 @@ func TestMeasureCountsLinkedFileOnce(t *testing.T) {
 		t.Errorf("got %+v and %v", usage, err)
 	}
 }
+
+func TestShareIsMeasuredWithoutHoles(t *testing.T) {
+	dir := t.TempDir()
+	for _, err := range []error{os.WriteFile(dir+"/a", []byte("data"), 0o600), os.Truncate(dir+"/a", 100<<20)} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for _, path := range []string{dir, dir + "/a"} {
+		if bytes, err := MeasureShare(&output.Terminal{}, path); err != nil || bytes > 1<<20 {
+			t.Errorf("%s has %d bytes: %v", path, bytes, err)
+		}
+	}
+}

@@ -203,3 +203,15 @@ func TestOneOffBeforeTheFirstDeployGetsAContainerInTheNewPod(t *testing.T) {
 		t.Errorf("%s stays after the deploy of its service", name)
 	}
 }
+
+func TestRenamedVolumeConcernsOnlyTheCommand(t *testing.T) {
+	c := deployed(t, shop(service("db", "d:1", "data")))
+	renamed := shop(service("db", "d:1", "data"))
+	renamed.Volumes[0].Create.Name = "data2"
+	renamed.Services[0].Spec.Volumes[0].Volume = "data2"
+
+	want := []string{"The command gets the volume data2 in place of data, which has the data of db. db is not changed."}
+	if got := c.plan(running("db", renamed), fromDeploy).Warnings; !slices.Equal(got, want) {
+		t.Errorf("the warnings are %q", got)
+	}
+}

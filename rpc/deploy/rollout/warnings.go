@@ -152,9 +152,16 @@ func (p *Plan) warnOfReplacedVolume(c *Change, earlier *blixardv1.VMSpec, mount 
 	if old == nil || (old.ReadOnly && !wasInPod) {
 		return
 	}
-	if old.Volume != mount.Volume {
-		addOnce(&p.Warnings, "%s gets the volume %s in place of %s, which has its data.", c.Name, mount.Volume, old.Volume)
+	if old.Volume == mount.Volume {
+		return
 	}
+
+	if p.Project.OneOff != nil && c.group.Service == p.Project.OneOff {
+		addOnce(&p.Warnings, "The command gets the volume %s in place of %s, which has the data of %s. %[3]s is not changed.",
+			mount.Volume, old.Volume, c.Name)
+		return
+	}
+	addOnce(&p.Warnings, "%s gets the volume %s in place of %s, which has its data.", c.Name, mount.Volume, old.Volume)
 }
 
 // warnOfNamesakes warns of VMs outside the project that have the name of a VM or of its service. joined are the networks

@@ -29,6 +29,7 @@ func (c *Cmd) PrepareOneOff(cli *cmdclient.Client, o UpOptions) (*OneOff, error)
 	if err != nil {
 		return nil, err
 	}
+	d.confirm = askFor("the command", "Run the command?")
 
 	var prepared *OneOff
 	err = withLock(cli, d.src, func(held context.Context, lock uint64) error {

@@ -222,7 +222,10 @@ func (p proposal) show(cli *cmdclient.Client, src *source) error {
 type confirmer func(*cmdclient.Client, *blixardv1.DeployPlan) error
 
 // ask returns the confirmer that asks a question on a terminal. Without one, a plan with warnings requires --yes.
-func ask(question string) confirmer {
+func ask(question string) confirmer { return askFor("the deploy", question) }
+
+// askFor is ask for a plan that the error calls by another noun.
+func askFor(noun, question string) confirmer {
 	return func(cli *cmdclient.Client, plan *blixardv1.DeployPlan) error {
 		if len(plan.Warnings) > 0 && !cli.CanConfirm() {
 			next := "add --yes"
@@ -231,7 +234,7 @@ func ask(question string) confirmer {
 			}
 			return &failure.Failure{
 				Code: failure.ExitConflict,
-				What: "the deploy requires a confirmation; nothing was changed",
+				What: noun + " requires a confirmation; nothing was changed",
 				Why:  output.OneLine(strings.Join(plan.Warnings, " ")),
 				Next: next,
 			}

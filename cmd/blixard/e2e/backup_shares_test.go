@@ -147,3 +147,43 @@ func TestShareOfAnotherHostReturnsAfterItsDeletion(t *testing.T) {
 	c.Must("backup", "restore", "vm/db", "--at", id[:8])
 	c.Prints([]string{"7:8", "monday"}, "exec", "db", "sh", "-c", "stat -c %u:%g /data/orders; cat /data/orders")
 }
+
+// On two machines, a deploy copies the directory into a volume, so it can't give the live share back.
+func TestLiveShareReturnsAsAVolumeOnTwoMachines(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t)
+	data := dir + "/data"
+	c := upForImages(t, 1)
+	putFile(t, data+"/orders", "monday")
+	putFile(t, dir+"/compose.yaml", fmt.Sprintf(`name: shop
+services:
+  db: {image: %q, command: sleep 100000, stop_grace_period: 1s, volumes: ["./data:/data"]}
+`, startRegistry(t).Image("debian")))
+	onSocket := func(args ...string) []string { return append([]string{"--server", c.Node(1).Socket(), "-y"}, args...) }
+	c.Prints([]string{"is a live share"}, onSocket("deploy", dir)...)
+	c.enableBackups()
+	id := orPanic(c.Node(1).Local().API.Backup.GetBackupStatus(t.Context(), &blixardv1.GetBackupStatusRequest{})).Subjects[0].Saved.BackupId
+
+	c.Must(onSocket("project", "delete", "shop")...)
+	orPanic(0, os.RemoveAll(data))
+	c.Add("--role", "host", "--disk", "102400").Start().Join(c.Node(1))
+	c.AwaitReady()
+
+	export := []string{"backup", "restore", "vm/db", "--at", id[:8], "--share", data, "--to"}
+	c.Fails(failure.ExitPartial, []string{"db stays stopped", strings.Join(export, " ") + " " + data}, onSocket("backup", "restore", "shop")...)
+	c.Must(append(export, data)...)
+	c.Prints([]string{"is copied into the volume"}, onSocket("deploy", dir)...)
+	c.Must("start", "db")
+	c.Prints([]string{"monday"}, "exec", "db", "cat", "/data/orders")
+
+	c.Must("exec", "db", "sh", "-c", "echo tuesday >/data/orders")
+	db, _ := c.VM("db")
+	volume := db.Spec.Volumes[0].Volume
+	c.Fails(failure.ExitConflict, []string{"volume import " + volume}, onSocket("backup", "restore", "vm/db", "--at", id[:8])...)
+	c.Must("stop", "db")
+	c.Must(append(export, dir+"/old")...)
+	c.Must("-y", "volume", "import", volume, dir+"/old", "--replace")
+	c.Must("start", "db")
+	c.Prints([]string{"monday"}, "exec", "db", "cat", "/data/orders")
+}

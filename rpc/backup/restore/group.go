@@ -132,7 +132,7 @@ func onlyRunning(vms []*logv1.VM) []*logv1.VM {
 
 // namesToStart returns the VMs that run after the restore: those that it has stopped, and the new ones that ran at their backups.
 func (g *group) namesToStart(stopped []*logv1.VM) []string {
-	vms := slices.Clone(stopped)
+	vms := slices.DeleteFunc(slices.Clone(stopped), g.hasLostShare)
 	for _, vm := range g.vms {
 		if vm.present == nil && vm.starts {
 			vms = append(vms, &logv1.VM{Name: vm.op.Name, Tags: vm.saved.Vm.Tags})

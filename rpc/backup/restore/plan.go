@@ -385,6 +385,11 @@ func shouldRun(vm *logv1.VM) bool { return vm.GetRun() && !record.HasFinished(vm
 // resumes reports whether a saved VM starts when it is restored. A one-off has done its work since the backup, or a part of it.
 func resumes(saved *logv1.VM) bool { return shouldRun(saved) && !saved.Spec.GetOneOff() }
 
+// mayStartAgain returns those of some stopped VMs that may run with the restored data.
+func (p *plan) mayStartAgain(stopped []*logv1.VM) []*logv1.VM {
+	return slices.DeleteFunc(p.withoutDisplaced(slices.Clone(stopped)), p.hasLostShare)
+}
+
 // public returns the plan for the caller.
 func (p *plan) public() *blixardv1.RestorePlan {
 	out := &blixardv1.RestorePlan{Kind: p.kind, Notes: p.notes, Omissions: p.omissions}
@@ -416,7 +421,7 @@ func (p *plan) public() *blixardv1.RestorePlan {
 		out.Items = append(out.Items, share.item(p.keptSuffix))
 	}
 
-	out.RestartedVms = namesOfVMs(p.withoutDisplaced(onlyRunning(p.vmsToStop(p.state))))
+	out.RestartedVms = namesOfVMs(p.mayStartAgain(onlyRunning(p.vmsToStop(p.state))))
 	for _, network := range p.networks {
 		out.Networks = append(out.Networks, network.Name)
 	}

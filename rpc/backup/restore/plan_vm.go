@@ -35,6 +35,8 @@ type plannedVM struct {
 	shareHost string
 	host      string
 	starts    bool
+	// lostShares are the paths of the writable live shares of the backup that the VM does not get. Such a VM is not started.
+	lostShares []string
 }
 
 // specs returns the effective and the written spec of the restored VM. Most changes apply to both.
@@ -167,6 +169,9 @@ func (p *plan) adaptInPlace(vm *plannedVM) error {
 			return logv1.Equal(share, other)
 		}
 		return share.User != "" && !slices.ContainsFunc(vmspec.ContainerSpec(vm.present.GetSpec(), container).GetShares(), isSame)
+	}
+	if err := p.findLostShares(vm, isNewShareOfUser); err != nil {
+		return err
 	}
 	p.dropShares(vm, isNewShareOfUser)
 

@@ -99,9 +99,10 @@ func (r *run) execute(ctx context.Context) error {
 	return nil
 }
 
-// keepDisplacedDown keeps a failed restore from starting a later version on restored data. The result continues its outcome.
+// keepDisplacedDown keeps a failed restore from starting a later version on restored data, or a VM without its share.
+// The result continues its outcome.
 func (r *run) keepDisplacedDown() string {
-	others := r.plan.withoutDisplaced(r.stopped)
+	others := r.plan.mayStartAgain(r.stopped)
 	down := slices.DeleteFunc(r.stopped, func(vm *logv1.VM) bool { return slices.Contains(others, vm) })
 	r.stopped = others
 	if len(down) == 0 {

@@ -78,6 +78,8 @@ func (p *plan) omit(next, format string, args ...any) {
 func (p *plan) addSharesOf(vm *plannedVM) error {
 	const ownBackupAdvice = "get those files from a backup of your own; 'blixard backup status' shows what the next backups contain"
 	name := vm.backup.Name
+	p.reportLostShares(vm)
+
 	paths := p.backupPathsOf(vm)
 	for _, image := range paths.Images {
 		p.omit(ownBackupAdvice, "no backup contains the disk %s of %s", image, name)
@@ -123,9 +125,11 @@ func (p *plan) contentOfShare(backup *logv1.BackupSummary, path string) content 
 }
 
 // exportCommand returns the command that copies a saved share into a directory of the user.
-func exportCommand(data content) advice.Command {
+func exportCommand(data content) advice.Command { return exportCommandTo(data, "DIRECTORY") }
+
+func exportCommandTo(data content, directory string) advice.Command {
 	return advice.Blixard("backup", "restore", "vm/"+data.backup.Name, "--at", fmt.Sprintf("%.8s", data.backup.Id),
-		"--share", data.saved.Name, "--to", "DIRECTORY")
+		"--share", data.saved.Name, "--to", directory)
 }
 
 // restoreAgainCommand returns the command that restores only one VM. A restore is backed up at once, so it names the backup.
@@ -142,8 +146,11 @@ func (p *plan) addShareInPlace(vm *plannedVM, data content) error {
 
 	present := corebackup.PathsOf(p.state, vm.present).Shares
 	position := slices.IndexFunc(present, func(share bootspec.PathUse) bool { return share.Path == path })
+	if position < 0 && slices.Contains(vm.lostShares, path) {
+		return nil // see reportLostShares
+	}
 	if position < 0 {
-		p.omit(export+"; or give the VM that share, as by a deploy, and restore again with "+restoreAgainCommand(vm.backup).Quoted(),
+		p.omit(export+"; or, now that the VM has that share, restore again with "+restoreAgainCommand(vm.backup).Quoted(),
 			"the share %s is not restored, because no present VM %s writes it", path, vm.op.Name)
 		return nil
 	}

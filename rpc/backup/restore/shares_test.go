@@ -151,3 +151,48 @@ func TestPlanNamesASavedShareThatTheSpecLacks(t *testing.T) {
 
 	wantNote(t, s.wantShares(`name: "db"`, "", "/srv/new@1"), "--share /srv/old --to")
 }
+
+// backUpLiveShare saves db as if it had the live share /srv/data at /data.
+func (s *scene) backUpLiveShare() {
+	spec := s.backUpWithShares("db", "/srv/data").Vm.Spec
+	spec.Shares = []*blixardv1.Share{{Tag: "a", Source: "/srv/data", MountPoint: "/data", User: "1000"}}
+}
+
+func TestVMWithoutItsLiveShareStaysStopped(t *testing.T) {
+	for name, isDeleted := range map[string]bool{"a deleted VM": true, "a running VM without the share": false} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.do(`create_vm { name: "db" stopped: %t spec { %s } }`, isDeleted, withDisk)
+			s.backUpLiveShare()
+			if isDeleted {
+				s.do(`delete_vm { name: "db" }`)
+			}
+
+			p := s.wantShares(`name: "db"`, "db stays stopped")
+			started := p.namesToStart(p.runningVMs(p.state))
+			if public := p.public(); len(started) > 0 || len(public.RestartedVms) > 0 || public.Items[0].Starts {
+				t.Errorf("the restore starts %v, with the plan %v", started, public)
+			}
+			if want := "--at 00000001 --share /srv/data --to /srv/data'; then deploy"; !strings.Contains(p.omissions[0].Advice, want) {
+				t.Errorf("%q lacks %q", p.omissions[0].Advice, want)
+			}
+		})
+	}
+}
+
+func TestRestoreKeepsTheVolumeThatHasReplacedALiveShare(t *testing.T) {
+	const app = `image { reference: "app:1" size_bytes: 0x1000000 } `
+	s := newShopScene(t)
+	s.addVM("db", app)
+	s.backUpLiveShare()
+	s.do(`create_volume { name: "files" spec { size_mib: 8 } }`)
+	s.do(`update_vm { name: "db" spec { %s volumes { volume: "files" disk: "data" mount_point: "/data" } } }`, app)
+
+	_, err := s.tryPlan(`name: "db"`)
+	if err == nil {
+		t.Fatal("the restore removes the volume")
+	}
+	if next := detailOf(err).Advice; !strings.Contains(next, "volume import files DIRECTORY --replace") {
+		t.Errorf("%v has the advice %q", err, next)
+	}
+}

@@ -357,7 +357,9 @@ func finishRestore(cli *cmdclient.Client, plan *blixardv1.RestorePlan) error {
 	if hasOrphans {
 		fmt.Fprintln(cli.Err, "The data from before the restore are kept too: 'blixard disk list --orphaned' shows them.")
 	}
-	if len(stopped) > 0 {
+	if len(stopped) > 0 && len(plan.GetOmissions()) > 0 { // a start may have to wait for the data that are left out
+		fmt.Fprintln(cli.Err, "These VMs stay stopped: "+output.OneLine(strings.Join(stopped, ", ")))
+	} else if len(stopped) > 0 {
 		fmt.Fprintln(cli.Err, "These VMs stay stopped until you start them: blixard start "+advice.Command(stopped).String())
 	}
 	if err := printData(cli, plan); err != nil {

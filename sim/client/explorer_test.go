@@ -21,7 +21,7 @@ func TestExplorersSetEveryField(t *testing.T) {
 	c := p.newClient()
 	used := UsedFields{}
 	for _, f := range clientOps {
-		for i := range 16000 {
+		for i := range 64000 { // a field of a probe in a pod is that rare
 			if i%100 == 0 && len(used.Missing(f.Message())) == 0 {
 				break
 			}

@@ -31,6 +31,7 @@ var checkerBugs = []Mutant{
 	},
 	// api
 	{Name: "HandlerDropsKeepDisks", What: "DeleteVM leaves keep_disks out of its command", Caught: []string{check.SubmitsRequest}},
+	{Name: "ViewerReadsCommands", What: "a reduced answer keeps commands and kernel arguments", Caught: []string{check.HidesValues}},
 	// artifacts
 	{
 		Name: "NeedUncounted", What: "only the first VM that needs a file is counted",

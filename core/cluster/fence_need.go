@@ -137,6 +137,11 @@ func (s *State) awaitsRelease(vm *logv1.VM, node *logv1.Node) bool {
 		return true
 	}
 
+	// A one-off gets no other placement, so only a drain or a move waits for its end.
+	if isRunningOneOff(vm) && vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		return vm.Placement.Leaving || (node.Drain != nil && !node.Drain.LiveOnly)
+	}
+
 	// Whether a VM that should run gains by the fence is shown by its placement afterwards.
 	if vm.Run && !record.HasFinished(vm) {
 		return false

@@ -36,6 +36,12 @@ func TestFenceIsAwaitedOnlyIfItGetsSomethingDone(t *testing.T) {
 		"the other host is silent":   {spec: statelessSpec(), before: func(s *scene) { s.suspect("bee", true) }},
 		"the VM waits for its host":  {spec: statefulSpec()},
 		"a user waits for the stop":  {spec: statelessSpec(onlyOn("ant")), before: stop, want: true},
+		"a one-off may continue":     {spec: asOneOff(statelessSpec())},
+		"a user stops a one-off":     {spec: asOneOff(statelessSpec()), before: stop, want: true},
+		"a drain waits for a one-off": {spec: asOneOff(statelessSpec()), want: true, before: func(s *scene) {
+			s.suspect("ant", true)
+			s.accept(&logv1.DrainOp{Name: "ant"})
+		}},
 		"the VM has stopped": {spec: statelessSpec(), before: func(s *scene) {
 			stop(s)
 			s.observe("web", fields{"Phase": logv1.Phase_PHASE_STOPPED})

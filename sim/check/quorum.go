@@ -45,6 +45,7 @@ func (w *env) brokenHostMismatch(state *cluster.State, vm *logv1.VM, machine *wo
 	node := state.Node(machine.ID)
 	shouldRun := vm.Run && !record.HasFinished(vm)
 	isToLeave := vm.Placement.Leaving || node.Drain != nil
+	mustLeave := vm.Placement.Leaving || (node.Drain != nil && !node.Drain.LiveOnly)
 	switch {
 	case !hasActiveEpoch(node):
 		return fmt.Sprintf("is kept on %s, which is broken, though its lease has ended", machine.Name)
@@ -54,7 +55,8 @@ func (w *env) brokenHostMismatch(state *cluster.State, vm *logv1.VM, machine *wo
 		return fmt.Sprintf("is to end, and waits for the fence of %s", machine.Name)
 	case !shouldRun && isToLeave:
 		return fmt.Sprintf("has ended, is to leave, and waits for the fence of %s", machine.Name)
-	case shouldRun && !w.fitsNowhere(state, vm, rightNow):
+	// A fence would end a one-off, which otherwise can continue when its host returns.
+	case shouldRun && (!vm.Spec.OneOff || mustLeave) && !w.fitsNowhere(state, vm, rightNow):
 		return fmt.Sprintf("could start elsewhere, and waits for the fence of %s", machine.Name)
 	}
 	return ""

@@ -191,7 +191,10 @@ func TestShortagePurgesLeastValuableDisksFirst(t *testing.T) {
 }
 
 func TestPurgeTakesOnlyWhatHelps(t *testing.T) {
-	const mib, gib = 1 << 20, 1 << 30
+	const (
+		mib = 1 << 20
+		gib = 1 << 30
+	)
 	disk := func(name string, bytes int64, deletion *logv1.Deletion) trashedDisk {
 		return trashedDisk{Orphan: Orphan{Disk: name, Bytes: bytes}.deletedAs(deletion)}
 	}

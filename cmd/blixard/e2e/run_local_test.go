@@ -140,6 +140,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	}
 	c.Must("restart", "-t", "0", "live")
 	must(as(nobody, "exec", "live", "touch", "/kept/file"))
+	c.Must("rm", "-f", "link") // its backups would be incomplete
 	c.enableBackups()
 	c.Prints([]string{dir + "/kept"}, "backup", "status", "-o", "wide")
 	must(as(0, "backup", "restore", "-y", "live", "--name", "restored"))
@@ -147,7 +148,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	must(as(0, "exec", "restored", "test", "!", "-e", "/kept/file"))
 	must(as(0, "vm", "update", "restored", "--now", "--set", fmt.Sprintf("shares=[{tag: a, source: %s/kept, mount_point: /kept, user: '0'}]", dir)))
 	must(as(0, "exec", "restored", "test", "-e", "/kept/file"))
-	c.Must("rm", "-f", "restored", "link")
+	c.Must("rm", "-f", "restored")
 
 	// The VM stays on its host when another one joins, and only its grant is kept.
 	c.Add("--role", "host", "--disk", "102400").Start().Join(c.Node(1))

@@ -65,7 +65,8 @@ func (c *Cluster) awaitOneEntry(volume, list string, outdatedOn *Node) (entry, o
 			return fmt.Errorf("the list has %q", lines)
 		}
 		words := strings.Fields(lines[0])
-		entry, outdated = words[0], words[len(words)-1]
+		entry = words[0]
+		outdated = words[len(words)-1]
 		return nil
 	})
 	return entry, outdated
@@ -189,7 +190,7 @@ func TestDeletionOnAFullHostKeepsItsPromise(t *testing.T) {
 	}
 	c.AwaitOutput("40 MiB: large", "events")
 	c.AwaitOutput("40 MiB: a surplus copy of large", "events")
-	if lines := c.entriesFor("small", "--trash"); len(lines) != 1 || !strings.Contains(lines[0], "n1, n2") && !strings.Contains(lines[0], "n2, n1") {
+	if lines := c.entriesFor("small", "--trash"); len(lines) != 1 || (!strings.Contains(lines[0], "n1, n2") && !strings.Contains(lines[0], "n2, n1")) {
 		t.Errorf("both hosts should have kept the small volume: %q", lines)
 	}
 	c.Must("disk", "restore", c.awaitInTrash("small"))

@@ -70,7 +70,12 @@ func TestOnlyPrivateClientsGetPrivateSources(t *testing.T) {
 	r.must(netlink.LinkSetUp(loopback))
 
 	// Host 1 gets each table first, and so opens the ports.
-	const near, far, only4, service = 8001, 8002, 8003, 8004
+	const (
+		near    = 8001
+		far     = 8002
+		only4   = 8003
+		service = 8004
+	)
 	r.addMirror(1, near)
 	r.addMirror(2, far)
 

@@ -106,7 +106,8 @@ func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
 		Wide: []string{"VM UID", "PATH", "COPIES"},
 	}
 	for _, disk := range list {
-		name, copies := disk.GetId(), disk.GetCopies()
+		name := disk.GetId()
+		copies := disk.GetCopies()
 		if len(copies) == 0 {
 			name = disk.GetNode() + "/" + disk.GetId()
 			copies = []*blixardv1.OrphanedCopy{{Id: disk.GetId(), Node: disk.GetNode(), Outdated: disk.GetOutdated(), Path: disk.GetPath()}}

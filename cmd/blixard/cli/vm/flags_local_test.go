@@ -51,7 +51,8 @@ func TestVolumesWithVersionsOfALocalDirectoryAreReported(t *testing.T) {
 			refusal = failure.AsFailure(err).Next
 		}
 		for _, text := range [][2]string{{refusal, c.refusal}, {printed.String(), c.warning}} {
-			got, want := text[0], text[1]
+			got := text[0]
+			want := text[1]
 			if !strings.Contains(got, want) || (got == "") != (want == "") {
 				t.Errorf("%s: got %q, want %q", name, got, want)
 			}

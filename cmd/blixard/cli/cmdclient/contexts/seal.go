@@ -26,7 +26,7 @@ func (s Store) SealKey() ([]byte, error) {
 	if err := durable.WriteFile(candidate, []byte(key), 0o600); err != nil {
 		return nil, err
 	}
-	defer os.Remove(candidate)
+	defer func() { _ = os.Remove(candidate) }() // a leftover is never read
 
 	// A link replaces nothing, so commands that run at the same time get the same key.
 	if err := os.Link(candidate, path); err != nil && !errors.Is(err, fs.ErrExist) {

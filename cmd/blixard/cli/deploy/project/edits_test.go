@@ -138,39 +138,39 @@ func TestAdviceWritesOnlyWhereTheGuestHasWhatWasSent(t *testing.T) {
 	}
 
 	for name, c := range map[string]struct {
-		sent, ours, theirs tree
-		isStopped          bool
-		writes, conflict   string
+		sent, localEdits, guestEdits tree
+		isStopped                    bool
+		writes, conflict             string
 	}{
-		"a deleted file that the service has written": {ours: tree{"db/shop": "-"}, theirs: tree{"db/shop": "orders"}, conflict: "db/shop"},
-		"an edited file that the service has written": {ours: tree{"db/shop": "fixed"}, theirs: tree{"db/shop": "orders"}, conflict: "db/shop"},
-		"an edited file that the service has deleted": {ours: tree{"conf": "two"}, theirs: tree{"conf": "-"}, conflict: "conf"},
-		"a new file that the service has created":     {ours: tree{"key": "ours"}, theirs: tree{"key": "theirs"}, conflict: "key"},
-		"a new file in place of a directory":          {ours: tree{"new": "ours"}, theirs: tree{"new/new": "theirs"}, conflict: "new"},
-		"a new directory in place of a file":          {ours: tree{"new/a": "ours"}, theirs: tree{"new": "theirs"}, conflict: "new/a"},
-		"a new file in a directory that is gone":      {ours: tree{"db/old/a": ""}, theirs: tree{"db/old/log": "-"}, conflict: "db/old/a"},
-		"a deleted file that is now a directory":      {ours: tree{"conf": "-"}, theirs: tree{"conf": "-", "conf/a": "theirs"}},
-		"a stopped service":                           {ours: tree{"conf": "two", "db/shop": "-", "new": ""}, isStopped: true},
+		"a deleted file that the service has written": {localEdits: tree{"db/shop": "-"}, guestEdits: tree{"db/shop": "orders"}, conflict: "db/shop"},
+		"an edited file that the service has written": {localEdits: tree{"db/shop": "fixed"}, guestEdits: tree{"db/shop": "orders"}, conflict: "db/shop"},
+		"an edited file that the service has deleted": {localEdits: tree{"conf": "two"}, guestEdits: tree{"conf": "-"}, conflict: "conf"},
+		"a new file that the service has created":     {localEdits: tree{"key": "local"}, guestEdits: tree{"key": "guest"}, conflict: "key"},
+		"a new file in place of a directory":          {localEdits: tree{"new": "local"}, guestEdits: tree{"new/new": "guest"}, conflict: "new"},
+		"a new directory in place of a file":          {localEdits: tree{"new/a": "local"}, guestEdits: tree{"new": "guest"}, conflict: "new/a"},
+		"a new file in a directory that is gone":      {localEdits: tree{"db/old/a": ""}, guestEdits: tree{"db/old/log": "-"}, conflict: "db/old/a"},
+		"a deleted file that is now a directory":      {localEdits: tree{"conf": "-"}, guestEdits: tree{"conf": "-", "conf/a": "guest"}},
+		"a stopped service":                           {localEdits: tree{"conf": "two", "db/shop": "-", "new": ""}, isStopped: true},
 		"a new directory that the service has too": {
-			ours: tree{"new/a": "ours", "new/b": "ours"}, theirs: tree{"new/b": "theirs"},
+			localEdits: tree{"new/a": "local", "new/b": "local"}, guestEdits: tree{"new/b": "guest"},
 			writes: "blixard cp -a ROOT/new/a app:/conf/new/a", conflict: "new/b",
 		},
 		"an edit beside a conflict": {
-			ours: tree{"conf": "two", "db/shop": "-"}, theirs: tree{"db/shop": "orders"},
+			localEdits: tree{"conf": "two", "db/shop": "-"}, guestEdits: tree{"db/shop": "orders"},
 			writes: "blixard cp -a ROOT/conf app:/conf/conf", conflict: "db/shop",
 		},
 		"a folded directory that is deleted": {
-			sent: folded, ours: tree{"db/shop": "-", "db/old/log": "-"}, writes: "blixard exec app -- rm -r /conf/db",
+			sent: folded, localEdits: tree{"db/shop": "-", "db/old/log": "-"}, writes: "blixard exec app -- rm -r /conf/db",
 		},
 		"a folded directory that is deleted, with a file of the service": {
-			sent: folded, ours: tree{"db/shop": "-", "db/old/log": "-"}, theirs: tree{"db/wal": "orders"}, conflict: "db",
+			sent: folded, localEdits: tree{"db/shop": "-", "db/old/log": "-"}, guestEdits: tree{"db/wal": "orders"}, conflict: "db",
 		},
 		"a folded directory with edits": {
-			sent: folded, ours: tree{"db/old/log": "-", "db/new/a": ""},
+			sent: folded, localEdits: tree{"db/old/log": "-", "db/new/a": ""},
 			writes: "blixard exec app -- rm -r /conf/db/old; blixard cp -a ROOT/db/new/. app:/conf/db/new",
 		},
 		"a folded directory with edits on both sides": {
-			sent: folded, ours: tree{"db/new": ""}, theirs: tree{"db/shop": "orders"}, conflict: "db",
+			sent: folded, localEdits: tree{"db/new": ""}, guestEdits: tree{"db/shop": "orders"}, conflict: "db",
 		},
 	} {
 		if c.sent == nil {
@@ -179,11 +179,11 @@ func TestAdviceWritesOnlyWhereTheGuestHasWhatWasSent(t *testing.T) {
 		root := t.TempDir() + "/conf"
 		checkOut(t, root, c.sent)
 		first := compareWith(root, nil)
-		checkOut(t, root, with(c.sent, c.ours))
+		checkOut(t, root, with(c.sent, c.localEdits))
 		var guest string
 		if !c.isStopped {
 			guest = t.TempDir()
-			checkOut(t, guest, with(c.sent, c.theirs))
+			checkOut(t, guest, with(c.sent, c.guestEdits))
 		}
 
 		text := verifyWith(compareWith(root, first), guest)

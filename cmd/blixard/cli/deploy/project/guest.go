@@ -99,19 +99,19 @@ func (d *copiedDirectory) readGuest(read guestReader, inGuest, name string) (gue
 	}
 	isFolded := d.baseline.folds(name)
 
-	theirs := guestVersion{files: contents{}, isLink: map[string]bool{}}
+	guestSide := guestVersion{files: contents{}, isLink: map[string]bool{}}
 	entries := tar.NewReader(in)
 	for usedBytes := 0; usedBytes < maxGuestBytes; {
 		header, err := entries.Next()
 		switch {
-		case errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist) && !theirs.exists:
-			return theirs, nil
-		case errors.Is(err, syscall.ENOTDIR) && !theirs.exists:
+		case errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist) && !guestSide.exists:
+			return guestSide, nil
+		case errors.Is(err, syscall.ENOTDIR) && !guestSide.exists:
 			return guestVersion{isBlocked: true}, nil
 		case err != nil:
 			return guestVersion{}, err
 		}
-		theirs.exists = true
+		guestSide.exists = true
 
 		const bytesPerFile = 200 // an estimate, without the name
 		usedBytes += bytesPerFile + len(header.Name)
@@ -125,40 +125,40 @@ func (d *copiedDirectory) readGuest(read guestReader, inGuest, name string) (gue
 
 		switch {
 		case header.Typeflag == tar.TypeReg:
-			theirs.hasLargeFile = theirs.hasLargeFile || header.Size > headBytes
-			theirs.files[file], err = hashContent(entries, header.FileInfo(), mayMatch)
+			guestSide.hasLargeFile = guestSide.hasLargeFile || header.Size > headBytes
+			guestSide.files[file], err = hashContent(entries, header.FileInfo(), mayMatch)
 			if err != nil {
 				return guestVersion{}, err
 			}
 		case header.Typeflag == tar.TypeSymlink:
-			theirs.files[file] = hashLink(header.Linkname)
-			theirs.isLink[file] = true
+			guestSide.files[file] = hashLink(header.Linkname)
+			guestSide.isLink[file] = true
 		case header.Typeflag == tar.TypeLink:
-			theirs.files[file] = theirs.files[inVolume(header.Linkname)]
-			theirs.isLink[file] = theirs.isLink[inVolume(header.Linkname)]
+			guestSide.files[file] = guestSide.files[inVolume(header.Linkname)]
+			guestSide.isLink[file] = guestSide.isLink[inVolume(header.Linkname)]
 		case file != name, header.Typeflag == tar.TypeDir && isFolded:
 			continue
 		default:
 			return guestVersion{exists: true, isBlocked: true}, nil
 		}
 
-		if !mayMatch(theirs.files[file].head) {
-			theirs.isOwn = true
-			return theirs, nil
+		if !mayMatch(guestSide.files[file].head) {
+			guestSide.isOwn = true
+			return guestSide, nil
 		}
 	}
 	return guestVersion{}, errTooManyFiles
 }
 
 // equals reports whether the guest has exactly the files with a fingerprint, for an entry at a depth.
-func (theirs guestVersion) equals(wanted fingerprint, name string, depth int) bool {
-	if theirs.isOwn {
+func (guestSide guestVersion) equals(wanted fingerprint, name string, depth int) bool {
+	if guestSide.isOwn {
 		return false
 	}
 
-	found := theirs.files.fold(depth)[name]
+	found := guestSide.files.fold(depth)[name]
 	if wanted.rest == unknownRest {
-		return found.head == wanted.head && !theirs.hasLargeFile
+		return found.head == wanted.head && !guestSide.hasLargeFile
 	}
 	return found == wanted
 }

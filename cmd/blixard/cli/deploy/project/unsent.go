@@ -39,17 +39,17 @@ const maxShown = 5
 
 // examine compares an unsent entry with the files of the guest that has a mount. present is the entry's local version.
 func (d *copiedDirectory) examine(read guestReader, mount *serviceMount, name string, present fingerprint) (finding, error) {
-	theirs, err := d.readGuest(read, d.inGuest(mount, name), name)
+	guestSide, err := d.readGuest(read, d.inGuest(mount, name), name)
 	if err != nil {
 		return finding{}, err
 	}
 
 	switch {
-	case theirs.equals(present, name, d.baseline.Depth):
+	case guestSide.equals(present, name, d.baseline.Depth):
 		return finding{verdict: arrived}, nil
-	case !theirs.isBlocked && theirs.equals(d.baseline.Files[name], name, d.baseline.Depth):
-		return d.planSending(read, mount, name, theirs)
-	case !theirs.exists:
+	case !guestSide.isBlocked && guestSide.equals(d.baseline.Files[name], name, d.baseline.Depth):
+		return d.planSending(read, mount, name, guestSide)
+	case !guestSide.exists:
 		return finding{verdict: conflict}, nil
 	}
 
@@ -70,33 +70,33 @@ func unusedPath(name string) string {
 
 // planSending returns the commands that turn a guest's version of an entry, which is that of the baseline, into the
 // local one. They leave the equal files of a directory alone, because the service may have those open.
-func (d *copiedDirectory) planSending(read guestReader, mount *serviceMount, name string, theirs guestVersion) (finding, error) {
-	ours := d.local.below(name)
-	if !d.baseline.folds(name) && !ours.has(name) { // the files of a directory in its place are other entries
-		ours = nil
+func (d *copiedDirectory) planSending(read guestReader, mount *serviceMount, name string, guestSide guestVersion) (finding, error) {
+	localFiles := d.local.below(name)
+	if !d.baseline.folds(name) && !localFiles.has(name) { // the files of a directory in its place are other entries
+		localFiles = nil
 	}
 
 	var commands []advice.Command
-	removed := removals(name, ours, theirs)
+	removed := removals(name, localFiles, guestSide)
 	for _, top := range removed {
 		remove := advice.Blixard("exec", mount.vm, "--", "rm")
-		if !theirs.files.has(top) {
+		if !guestSide.files.has(top) {
 			remove = remove.With("-r")
 		}
 		commands = append(commands, remove.With(d.inGuest(mount, top)))
 	}
 
 	var copied []string
-	for _, file := range slices.Sorted(maps.Keys(ours)) {
+	for _, file := range slices.Sorted(maps.Keys(localFiles)) {
 		if len(commands) > maxShown {
 			break
 		}
-		if ours[file] == theirs.files[file] || isWithinAny(file, copied) {
+		if localFiles[file] == guestSide.files[file] || isWithinAny(file, copied) {
 			continue
 		}
 
 		top := file
-		if !theirs.files.has(file) {
+		if !guestSide.files.has(file) {
 			var err error
 			top, err = d.outermostMissing(read, mount, file, removed)
 			if err != nil {
@@ -126,11 +126,11 @@ func (d *copiedDirectory) planSending(read guestReader, mount *serviceMount, nam
 }
 
 // removals returns the files and directories of an entry that a guest must lose, up to one more than maxShown.
-func removals(name string, ours contents, theirs guestVersion) (removed []string) {
-	for _, file := range slices.Sorted(maps.Keys(theirs.files)) {
+func removals(name string, localFiles contents, guestSide guestVersion) (removed []string) {
+	for _, file := range slices.Sorted(maps.Keys(guestSide.files)) {
 		// cp follows a link, and would overwrite a file that nobody has compared.
-		isReplacedLink := theirs.isLink[file] && ours[file] != theirs.files[file]
-		stays := ours.has(file) && !isReplacedLink
+		isReplacedLink := guestSide.isLink[file] && localFiles[file] != guestSide.files[file]
+		stays := localFiles.has(file) && !isReplacedLink
 		if stays || isWithinAny(file, removed) {
 			continue
 		}
@@ -138,7 +138,7 @@ func removals(name string, ours contents, theirs guestVersion) (removed []string
 		top := file
 		for top != name {
 			parent := path.Dir(top)
-			if isLocalDirectory := !ours.has(parent) && len(ours.below(parent)) > 0; isLocalDirectory {
+			if isLocalDirectory := !localFiles.has(parent) && len(localFiles.below(parent)) > 0; isLocalDirectory {
 				break
 			}
 			top = parent

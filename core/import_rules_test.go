@@ -21,7 +21,7 @@ var groups = []struct{ name, dirs string }{
 	{"runs of the simulator", "sim"},
 	{"checkers and faults", "sim/check sim/fault"},
 	{"simulated users", "sim/client sim/check/refusals sim/check/fit"},
-	{"the simulated world", "sim/world sim/seed sim/mutants/mutant"},
+	{"the simulated world", "sim/world sim/seed sim/mutants/mutant sim/files/strictfs"},
 	{"the API's server", "rpc"},
 	{"the API's clients", "rpc/client rpc/deploy rpc/resource rpc/apierr rpc/mtls rpc/socket"},
 	{"the node and its state", "core"},

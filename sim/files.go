@@ -14,6 +14,9 @@ func WALProfile(seed uint64) Config { return filesProfile(files.WAL, seed) }
 // BlockFilesProfile has no cluster, and crashes the real files of a copy.
 func BlockFilesProfile(seed uint64) Config { return filesProfile(files.BlockFiles, seed) }
 
+// StorageProfile has no cluster, and crashes the real volumes, snapshots and trash of two hosts.
+func StorageProfile(seed uint64) Config { return filesProfile(files.Storage, seed) }
+
 func filesProfile(subject files.Subject, seed uint64) Config {
 	c := Config{Seed: seed, Profile: string(subject), Servers: 1, Mix: &Mix{FileTrials: subject}}
 	c.setDefaults()

@@ -68,6 +68,7 @@ var profiles = []profile{
 
 	{"wal", 1, WALProfile},
 	{"blockfiles", 1, BlockFilesProfile},
+	{"storage", 6, StorageProfile},
 	{"replication", 1, replicationProfile},
 }
 

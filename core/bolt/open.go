@@ -8,13 +8,15 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/vmm/durable/vfs"
-	"go.etcd.io/bbolt"
 )
 
 // Options configures a Disk.
@@ -248,8 +250,11 @@ func createDatabase(machine *Env, path string) error {
 	}
 
 	// Other temporary files are from crashes, or from processes that have lost the race.
-	for _, leftover := range files.Glob(path + ".new-*") {
-		_ = files.Remove(leftover)
+	entries, _ := files.ReadDir(filepath.Dir(path)) // a leftover does no harm
+	for _, entry := range entries {
+		if strings.HasPrefix(entry.Name, filepath.Base(path)+".new-") {
+			_ = files.Remove(filepath.Join(filepath.Dir(path), entry.Name))
+		}
 	}
 	return nil
 }

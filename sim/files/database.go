@@ -29,7 +29,7 @@ type database struct {
 
 // newDatabase draws a small log, so that it is often full.
 func newDatabase(t *trial) *database {
-	return &database{trial: t, walBytes: chance.Pick(t.random, 1, 2, 4, 8) * 4096, acknowledged: records{}}
+	return &database{trial: t, walBytes: chance.Pick(t.Random, 1, 2, 4, 8) * 4096, acknowledged: records{}}
 }
 
 type recordKey struct {
@@ -67,13 +67,13 @@ func (r records) apply(batch core.Batch) {
 
 func (d *database) open(opts bolt.Options) (*bolt.Disk, core.DiskContents, error) {
 	var mapped mapping
-	opts.Machine = &bolt.Env{FS: d.process, Random: d.random.Uint64, WALBytes: d.walBytes, Mappable: mapped.open, Commit: mapped.commit}
+	opts.Machine = &bolt.Env{FS: d.process, Random: d.Random.Uint64, WALBytes: d.walBytes, Mappable: mapped.open, Commit: mapped.commit}
 	return bolt.Open(databasePath, opts)
 }
 
 func (d *database) runProcess() error {
-	return d.writeGroups(1+d.random.IntN(12), func(isLast bool) {
-		if isLast && d.random.IntN(2) == 0 {
+	return d.writeGroups(1+d.Random.IntN(12), func(isLast bool) {
+		if isLast && d.Random.IntN(2) == 0 {
 			d.process.IsKilled = true
 		}
 	})
@@ -96,7 +96,7 @@ func (d *database) writeGroups(groups int, onReport func(isLast bool)) error {
 		onReport(groups == 0)
 
 		// After the last group, these batches are left for Close.
-		for range chance.Pick(d.random, 1, 1, 1, 2, 3) {
+		for range chance.Pick(d.Random, 1, 1, 1, 2, 3) {
 			disk.Write(d.nextBatch())
 		}
 		if groups == 0 {
@@ -106,7 +106,7 @@ func (d *database) writeGroups(groups int, onReport func(isLast bool)) error {
 
 	disk, image, err := d.open(bolt.Options{Wrote: wrote, Failed: func(error) { finish() }})
 	if errors.Is(d.outcome(err), bolt.ErrCorrupt) {
-		d.fail(Recovers, "a crash passes for damage: %v", err)
+		d.Failf(Recovers, "a crash passes for damage: %v", err)
 	}
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (d *database) writeGroups(groups int, onReport func(isLast bool)) error {
 		return err
 	}
 	if len(d.unreported) > 0 {
-		d.fail(Kept, "the disk was closed without a report of batch %d", d.unreported[0].Seq)
+		d.Failf(Kept, "the disk was closed without a report of batch %d", d.unreported[0].Seq)
 	}
 	return nil
 }
@@ -130,7 +130,7 @@ func (d *database) acknowledge(seq uint64) {
 	if d.process.IsKilled {
 		return
 	}
-	d.observer.Trace(fmt.Sprint("acknowledged: batch ", seq))
+	d.Trace(fmt.Sprint("acknowledged: batch ", seq))
 	for len(d.unreported) > 0 && d.unreported[0].Seq <= seq {
 		d.acknowledged.apply(d.unreported[0])
 		d.unreported = d.unreported[1:]
@@ -138,12 +138,12 @@ func (d *database) acknowledge(seq uint64) {
 }
 
 func (d *database) checkRecovered(found records) {
-	d.observer.Trace("recovered: " + found[lastBatchKey])
+	d.Trace("recovered: " + found[lastBatchKey])
 	want := d.acknowledged[lastBatchKey]
 
 	for !maps.Equal(found, d.acknowledged) {
 		if len(d.unreported) == 0 {
-			d.fail(Kept, "the database has neither the records after %q nor those after a later batch; its last batch is %q", want, found[lastBatchKey])
+			d.Failf(Kept, "the database has neither the records after %q nor those after a later batch; its last batch is %q", want, found[lastBatchKey])
 			return
 		}
 		d.acknowledged.apply(d.unreported[0])
@@ -158,7 +158,7 @@ var lastBatchKey = recordKey{core.Meta, "last"}
 func (d *database) nextBatch() core.Batch {
 	d.lastSeq++
 	batch := core.Batch{Seq: d.lastSeq}
-	for range d.random.IntN(4) {
+	for range d.Random.IntN(4) {
 		batch.Ops = append(batch.Ops, d.drawOps()...)
 	}
 	name := core.Op{Table: lastBatchKey.table, Key: []byte(lastBatchKey.key), Value: fmt.Append(nil, "batch ", batch.Seq)}
@@ -170,14 +170,14 @@ func (d *database) nextBatch() core.Batch {
 
 // drawOps returns one change of the kinds that a node makes.
 func (d *database) drawOps() []core.Op {
-	table := core.Table(d.random.IntN(core.Tables))
-	drawKey := func() []byte { return fmt.Appendf(nil, "%02d", d.random.IntN(16)) }
+	table := core.Table(d.Random.IntN(core.Tables))
+	drawKey := func() []byte { return fmt.Appendf(nil, "%02d", d.Random.IntN(16)) }
 	drawPut := func(table core.Table) core.Op {
-		limit := chance.Pick(d.random, 1, 40, 40, 600, 600, 600, 1500, 6000)
-		return core.Op{Table: table, Key: drawKey(), Value: d.drawBytes(d.random.IntN(limit))}
+		limit := chance.Pick(d.Random, 1, 40, 40, 600, 600, 600, 1500, 6000)
+		return core.Op{Table: table, Key: drawKey(), Value: d.drawBytes(d.Random.IntN(limit))}
 	}
 
-	switch d.random.IntN(24) {
+	switch d.Random.IntN(24) {
 	case 0: // a compaction of the log
 		return []core.Op{{Table: core.Log, Range: true, End: drawKey()}}
 	case 1: // a new leader replaces the end of the log

@@ -19,7 +19,7 @@ func (d *database) checkDamage() {
 			d.process.IsKilled = isLast
 		})
 	})
-	if d.hasFailed {
+	if d.HasFailed {
 		return
 	}
 
@@ -30,7 +30,7 @@ func (d *database) checkDamage() {
 // damageWAL gets the log before and after a write that was not the last one.
 func (d *database) damageWAL(before, after []byte) {
 	const usedSectors = 4 // by most logs of two frames
-	sector := d.random.IntN(usedSectors)
+	sector := d.Random.IntN(usedSectors)
 	d.openDamaged("a wrong bit", walPath, d.flipBit(walPath, sector*sectorBytes, sectorBytes))
 	d.openDamaged("a short file", walPath, d.disk.Content(walPath)[:sector*sectorBytes])
 	d.openDamaged("no file", walPath, nil)
@@ -50,11 +50,11 @@ func (d *database) damageWAL(before, after []byte) {
 func (d *database) damageDatabase() {
 	const usedMetaBytes = 80
 	pageBytes := os.Getpagesize()
-	metaAt := d.random.IntN(metaPages) * pageBytes
+	metaAt := d.Random.IntN(metaPages) * pageBytes
 	d.openDamaged("a wrong bit in a meta page", databasePath, d.flipBit(databasePath, metaAt, usedMetaBytes))
 
 	content := d.disk.Content(databasePath)
-	d.openDamaged("a short file", databasePath, content[:d.random.IntN(metaPages+1)*pageBytes])
+	d.openDamaged("a short file", databasePath, content[:d.Random.IntN(metaPages+1)*pageBytes])
 
 	// The record is found by its content, because its position is not repeatable.
 	d.openDamaged("a wrong record", databasePath, bytes.ReplaceAll(content, []byte("batch "), []byte("botch ")))
@@ -65,7 +65,7 @@ func (d *database) openDamaged(what, path string, damaged []byte) {
 		disk, image, err := d.open(bolt.Options{})
 		if errors.Is(err, bolt.ErrCorrupt) {
 			if !bytes.Equal(d.disk.Content(path), damaged) {
-				d.fail(Reported, "the file %s was rejected, and changed", path)
+				d.Failf(Reported, "the file %s was rejected, and changed", path)
 			}
 			return nil
 		}
@@ -74,7 +74,7 @@ func (d *database) openDamaged(what, path string, damaged []byte) {
 		}
 
 		if !maps.Equal(recordsOf(image), d.acknowledged) {
-			d.fail(Reported, "the database opens with other records after damage of %s: %s", path, what)
+			d.Failf(Reported, "the database opens with other records after damage of %s: %s", path, what)
 		}
 		d.process.IsKilled = true // the next damage needs the same files
 		return disk.Close()

@@ -14,10 +14,11 @@ package files
 
 import (
 	"encoding/binary"
-	"fmt"
 	"math/rand/v2"
 
+	"github.com/blixard/blixard/sim/files/stores"
 	"github.com/blixard/blixard/sim/files/strictfs"
+	"github.com/blixard/blixard/sim/files/trials"
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
@@ -37,20 +38,12 @@ const (
 	WAL Subject = "wal"
 	// BlockFiles is the file code of package blockserver, below a replica.Receiver.
 	BlockFiles Subject = "blockfiles"
+	// Storage is package storage, whose trials package stores describes.
+	Storage Subject = "storage"
 )
 
 // Trials is the number of trials for one seed.
 const Trials = 30
-
-// Observer gets the events of a trial. The calls are not concurrent.
-type Observer interface {
-	// Trace gets a line that is the same in each run of a seed.
-	Trace(line string)
-	// CountEvent counts a fault.
-	CountEvent(name string)
-	// Fail is called at most once in a trial.
-	Fail(promise, text string)
-}
 
 // workload is the user of a subject, with the model of what the files must have.
 type workload interface {
@@ -62,17 +55,21 @@ type workload interface {
 
 // trial is the life of one disk.
 type trial struct {
-	observer  Observer
-	random    *rand.Rand
-	disk      *strictfs.Disk
-	process   *strictfs.Process // the newest
-	hasFailed bool
+	*trials.Trial
+	disk    *strictfs.Disk
+	process *strictfs.Process // the newest
 }
 
 // RunTrial runs one trial, with all choices from random.
-func (s Subject) RunTrial(random *rand.Rand, observer Observer) {
-	t := &trial{observer: observer, random: random, disk: strictfs.New(random)}
-	observer.Trace("a new disk")
+func (s Subject) RunTrial(random *rand.Rand, observer trials.Observer) {
+	base := &trials.Trial{Observer: observer, Random: random}
+	if s == Storage {
+		stores.Run(base)
+		return
+	}
+
+	t := &trial{Trial: base, disk: strictfs.New(random)}
+	t.Trace("a new disk")
 
 	var work workload
 	if s == WAL {
@@ -90,7 +87,7 @@ func (s Subject) RunTrial(random *rand.Rand, observer Observer) {
 
 	t.run(strictfs.Faults{}, work.runProcess)
 	t.cutPower()
-	if !t.hasFailed {
+	if !t.HasFailed {
 		work.checkDamage()
 	}
 }
@@ -112,21 +109,22 @@ func (s Subject) drawFaults(random *rand.Rand) strictfs.Faults {
 
 // run runs a process, which may fail only after a fault.
 func (t *trial) run(faults strictfs.Faults, main func() error) {
-	if t.hasFailed {
+	if t.HasFailed {
 		return
 	}
-	t.observer.Trace("a process starts")
-	t.process = t.disk.Start(faults, t.observer.Trace)
+	t.Trace("a process starts")
+	t.process = t.disk.Start(faults, t.Trace)
 	err := main()
 
 	for _, fault := range t.process.Errors {
-		t.observer.CountEvent(fault)
+		t.CountEvent(fault)
 	}
 	if t.process.IsKilled {
-		t.observer.CountEvent("FileUserKilled")
+		t.CountEvent("FileUserKilled")
 	} else if err != nil && len(t.process.Errors) == 0 {
-		t.fail(Recovers, "a process fails without a fault: %v", err)
+		t.Failf(Recovers, "a process fails without a fault: %v", err)
 	}
+	t.process.IsKilled = true // its locks end
 }
 
 // outcome returns the result of a call as others see it: a killed process reports no success.
@@ -138,15 +136,15 @@ func (t *trial) outcome(err error) error {
 }
 
 func (t *trial) cutPower() {
-	t.observer.Trace("the power fails")
-	t.observer.CountEvent("FilePowerCut")
+	t.Trace("the power fails")
+	t.CountEvent("FilePowerCut")
 	t.disk.CutPower()
 }
 
 // withDamage runs a process while a file has other content, or none for nil.
 func (t *trial) withDamage(what, path string, damaged []byte, main func() error) {
-	t.observer.Trace("damage of " + path + ": " + what)
-	t.observer.CountEvent("FileDamaged")
+	t.Trace("damage of " + path + ": " + what)
+	t.CountEvent("FileDamaged")
 
 	intact := t.disk.Content(path)
 	t.disk.SetContent(path, damaged)
@@ -157,21 +155,14 @@ func (t *trial) withDamage(what, path string, damaged []byte, main func() error)
 // flipBit returns the content of a file with one wrong bit in a range.
 func (t *trial) flipBit(path string, offset, length int) []byte {
 	content := t.disk.Content(path)
-	content[offset+t.random.IntN(length)] ^= 1 << t.random.IntN(8)
+	content[offset+t.Random.IntN(length)] ^= 1 << t.Random.IntN(8)
 	return content
-}
-
-func (t *trial) fail(promise, format string, args ...any) {
-	if !t.hasFailed {
-		t.hasFailed = true
-		t.observer.Fail(promise, fmt.Sprintf(format, args...))
-	}
 }
 
 func (t *trial) drawBytes(length int) []byte {
 	data := make([]byte, 0, length+8)
 	for len(data) < length {
-		data = binary.LittleEndian.AppendUint64(data, t.random.Uint64())
+		data = binary.LittleEndian.AppendUint64(data, t.Random.Uint64())
 	}
 	return data[:length]
 }

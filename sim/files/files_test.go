@@ -37,7 +37,7 @@ func runSeed(t *testing.T, subject Subject, seed uint64) *recorder {
 }
 
 func TestFilesSurviveCrashes(t *testing.T) {
-	for _, subject := range []Subject{WAL, BlockFiles} {
+	for _, subject := range []Subject{WAL, BlockFiles, Storage} {
 		t.Run(string(subject), func(t *testing.T) {
 			for seed := range *seeds {
 				runSeed(t, subject, seed+1)
@@ -47,7 +47,7 @@ func TestFilesSurviveCrashes(t *testing.T) {
 }
 
 func TestSeedIsRepeatableAndHasEachFault(t *testing.T) {
-	for _, subject := range []Subject{WAL, BlockFiles} {
+	for _, subject := range []Subject{WAL, BlockFiles, Storage} {
 		first := runSeed(t, subject, 1)
 		if !slices.Equal(first.lines, runSeed(t, subject, 1).lines) {
 			t.Errorf("two runs of %s differ", subject)

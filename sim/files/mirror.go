@@ -2,6 +2,7 @@ package files
 
 import (
 	"bytes"
+	"crypto/rand"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -49,7 +50,7 @@ func newMirror(t *trial) *mirror {
 	m := &mirror{trial: t, epoch: 1, sectors: 4, volume: make([]byte, maxBytes), labels: []*logv1.CopyLabel{{}}}
 	m.checkpoints = [][]byte{bytes.Clone(m.volume)}
 	m.acknowledgeVolume()
-	t.disk.SetContent(copyDir, []byte{})
+	t.disk.SetDir(copyDir)
 	t.disk.SetContent(diskPath, []byte{})
 	return m
 }
@@ -61,12 +62,12 @@ func (m *mirror) runProcess() error {
 	if err := blockserver.CreateLabel(m.process, copyDir, &logv1.CopyLabel{}); err != nil {
 		return err
 	}
-	if m.random.IntN(6) == 0 {
+	if m.Random.IntN(6) == 0 {
 		return m.endReplication()
 	}
 
 	m.isKeyRemoved = false
-	if err := blockserver.CreateKey(m.process, copyDir); err != nil {
+	if err := blockserver.CreateKey(m.process, copyDir, rand.Reader); err != nil {
 		return err
 	}
 	file, label, err := m.open()
@@ -120,10 +121,10 @@ func (m *mirror) endReplication() error {
 func (m *mirror) checkKey() {
 	found := m.disk.Content(keyPath)
 	if m.key != nil && !bytes.Equal(found, m.key) {
-		m.fail(Kept, "the copy has lost the key that a block server has used")
+		m.Failf(Kept, "the copy has lost the key that a block server has used")
 	}
 	if m.isKeyRemoved && found != nil {
-		m.fail(Kept, "the removed key of the copy has returned")
+		m.Failf(Kept, "the removed key of the copy has returned")
 	}
 }
 
@@ -133,24 +134,24 @@ func (m *mirror) checkRecovered(label *logv1.CopyLabel) {
 		return
 	}
 	if !slices.ContainsFunc(m.labels, func(l *logv1.CopyLabel) bool { return proto.Equal(l, label) }) {
-		m.fail(Kept, "the label is neither the acknowledged one nor one of the %d later ones", len(m.labels)-1)
+		m.Failf(Kept, "the label is neither the acknowledged one nor one of the %d later ones", len(m.labels)-1)
 		return
 	}
 	m.labels = []*logv1.CopyLabel{label}
 
 	content := make([]byte, maxBytes)
 	if size := copy(content, m.disk.Content(diskPath)); uint64(size) < label.SizeBytes {
-		m.fail(Kept, "the disk has %d bytes, and its label has %d", size, label.SizeBytes)
+		m.Failf(Kept, "the disk has %d bytes, and its label has %d", size, label.SizeBytes)
 	}
 
 	since := label.Log.GetSince().GetCount()
 	for i := range maxSectors {
 		sector := sectorAt(content, i)
 		if !slices.Contains(m.versions[i], string(sector)) {
-			m.fail(Kept, "sector %d has neither its flushed version nor a later one", i)
+			m.Failf(Kept, "sector %d has neither its flushed version nor a later one", i)
 		}
 		if !isLogged(label.Log, i) && !bytes.Equal(sector, sectorAt(m.checkpoints[since], i)) {
-			m.fail(Marked, "sector %d has changed since checkpoint %d, and is not in the log", i, since)
+			m.Failf(Marked, "sector %d has changed since checkpoint %d, and is not in the log", i, since)
 		}
 	}
 }
@@ -197,7 +198,7 @@ func (f observedFile) SaveBeforeImage(offset, length uint64, data []byte) error 
 
 func (m *mirror) checkDamage() {
 	m.run(strictfs.Faults{}, m.runProcess)
-	if m.hasFailed {
+	if m.HasFailed {
 		return
 	}
 
@@ -205,7 +206,7 @@ func (m *mirror) checkDamage() {
 	m.withDamage("a wrong bit", labelPath, damaged, func() error {
 		_, label, err := m.open()
 		if err == nil && !proto.Equal(label, m.labels[0]) {
-			m.fail(Reported, "the copy opens with another label after damage of one bit")
+			m.Failf(Reported, "the copy opens with another label after damage of one bit")
 		}
 		return nil
 	})

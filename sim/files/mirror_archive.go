@@ -62,7 +62,7 @@ func (m *mirror) checkArchive() {
 	for _, found := range stored {
 		wasSaved := slices.ContainsFunc(m.saves, func(s save) bool { return s.entry == found.entry })
 		if !wasSaved && !found.isUnconfirmed {
-			m.fail(Kept, "the archive has a version of %s that the copy has never had", found.name)
+			m.Failf(Kept, "the archive has a version of %s that the copy has never had", found.name)
 		}
 	}
 
@@ -72,7 +72,7 @@ func (m *mirror) checkArchive() {
 		}
 		i := slices.IndexFunc(stored, func(found storedEntry) bool { return found.entry == saved.entry })
 		if i < 0 {
-			m.fail(Kept, "the archive has lost a version of %s", saved.name)
+			m.Failf(Kept, "the archive has lost a version of %s", saved.name)
 			return
 		}
 		stored = stored[i+1:]
@@ -87,10 +87,10 @@ func (m *mirror) damageArchive() {
 	}
 
 	const nameBytes = 100
-	victim := m.random.IntN(len(stored))
+	victim := m.Random.IntN(len(stored))
 	damaged := m.flipBit(savedPath, stored[victim].offset, nameBytes)
 	isLast := victim == len(stored)-1
-	if !isLast && m.random.IntN(2) == 0 { // zeros in the last header are what a crash leaves
+	if !isLast && m.Random.IntN(2) == 0 { // zeros in the last header are what a crash leaves
 		clear(damaged[stored[victim].offset:][:sectorBytes])
 	}
 
@@ -102,7 +102,7 @@ func (m *mirror) damageArchive() {
 
 		err = file.SaveBeforeImage(0, sectorBytes, nil)
 		if !bytes.HasPrefix(m.disk.Content(savedPath), damaged[:stored[len(stored)-1].end]) {
-			m.fail(Reported, "the entries after a damaged header were removed from the archive")
+			m.Failf(Reported, "the entries after a damaged header were removed from the archive")
 		}
 		return err
 	})

@@ -13,9 +13,9 @@ import (
 
 // runStream acts as a writer: it makes the mirror equal to the volume, and then writes and flushes.
 func (m *mirror) runStream(receiver *replica.Receiver) error {
-	if m.random.IntN(4) == 0 {
+	if m.Random.IntN(4) == 0 {
 		m.epoch++
-		m.sectors = min(m.sectors+m.random.IntN(4), maxSectors)
+		m.sectors = min(m.sectors+m.Random.IntN(4), maxSectors)
 	}
 
 	stream, _, err := receiver.Accept(&logv1.Incarnation{Index: m.epoch}, uint64(m.sectors*sectorBytes))
@@ -29,8 +29,8 @@ func (m *mirror) runStream(receiver *replica.Receiver) error {
 		return err
 	}
 
-	for range m.random.IntN(12) {
-		send := chance.Pick(m.random, m.write, m.write, m.write, m.flush, m.checkpoint)
+	for range m.Random.IntN(12) {
+		send := chance.Pick(m.Random, m.write, m.write, m.write, m.flush, m.checkpoint)
 		if err := send(stream); err != nil {
 			return err
 		}
@@ -67,9 +67,9 @@ func (m *mirror) reconcile(stream *replica.Stream) error {
 func isZero(data []byte) bool { return len(bytes.TrimLeft(data, "\x00")) == 0 }
 
 func (m *mirror) write(stream *replica.Stream) error {
-	first := m.random.IntN(m.sectors)
-	end := min(first+1+m.random.IntN(3), m.sectors)
-	isDiscard := m.random.IntN(5) == 0
+	first := m.Random.IntN(m.sectors)
+	end := min(first+1+m.Random.IntN(3), m.sectors)
+	isDiscard := m.Random.IntN(5) == 0
 
 	for i := first; i < end; i++ {
 		sector := sectorAt(m.volume, i)
@@ -84,7 +84,7 @@ func (m *mirror) write(stream *replica.Stream) error {
 
 func (m *mirror) sendSectors(stream *replica.Stream, first, end int) error {
 	data := m.volume[first*sectorBytes : end*sectorBytes]
-	kind := chance.Pick(m.random, replica.Write, replica.Write, replica.Replace)
+	kind := chance.Pick(m.Random, replica.Write, replica.Write, replica.Replace)
 	message := replica.Message{Kind: kind, Offset: uint64(first * sectorBytes), Length: uint64(len(data))}
 	if !isZero(data) {
 		message.Data = data
@@ -104,7 +104,7 @@ func (m *mirror) checkpoint(stream *replica.Stream) error {
 
 	// Only a label of several sectors can tear. A large volume has one, and here a region far beyond the end stands for that.
 	log := &logv1.ActivityLog{Since: checkpoint, RegionBytes: regionBytes}
-	if length := chance.Pick(m.random, 0, 600, 2047); length > 0 {
+	if length := chance.Pick(m.Random, 0, 600, 2047); length > 0 {
 		log.Bitmap = append(make([]byte, length), 1)
 	}
 
@@ -118,7 +118,7 @@ func (m *mirror) checkpoint(stream *replica.Stream) error {
 func (m *mirror) sendFlush(stream *replica.Stream, message replica.Message) error {
 	_, err := stream.Handle(message)
 	if m.outcome(err) == nil {
-		m.observer.Trace("acknowledged: a flush")
+		m.Trace("acknowledged: a flush")
 		m.acknowledgeVolume()
 	}
 	return err

@@ -89,7 +89,7 @@ func commit(tree Tree, f Draft, path string) error {
 	if err := f.Sync(); err != nil { // after the link, because btrfs skips a file without a name
 		return err
 	}
-	return renameIn(tree, temp, path)
+	return RenameIn(tree, temp, path)
 }
 
 // TempName implements [Draft].
@@ -117,9 +117,10 @@ func (f *File) Close() error {
 }
 
 // Rename renames a file or directory, and syncs both parent directories. The content must already be synced.
-func Rename(from, to string) error { return renameIn(OS{}, from, to) }
+func Rename(from, to string) error { return RenameIn(OS{}, from, to) }
 
-func renameIn(tree Tree, from, to string) error {
+// RenameIn is [Rename] for any tree.
+func RenameIn(tree Tree, from, to string) error {
 	if err := tree.Rename(from, to); err != nil {
 		return err
 	}
@@ -134,23 +135,26 @@ func renameIn(tree Tree, from, to string) error {
 }
 
 // MkdirAll is [os.MkdirAll], and also syncs the parent of each new directory.
-func MkdirAll(path string, perm fs.FileMode) error {
+func MkdirAll(path string, perm fs.FileMode) error { return MkdirAllIn(OS{}, path, perm) }
+
+// MkdirAllIn is [MkdirAll] for any tree.
+func MkdirAllIn(tree Tree, path string, perm fs.FileMode) error {
 	parent := filepath.Dir(filepath.Clean(path))
 	isRoot := parent == path
 
-	_, err := os.Stat(path)
+	err := tree.Find(path)
 	isMissing := errors.Is(err, fs.ErrNotExist)
 	if !isMissing || isRoot {
-		return os.MkdirAll(path, perm) // creates nothing, but reports a path that is not a directory
+		return tree.Mkdir(path, perm) // creates nothing, but reports a path that is not a directory
 	}
 
-	if err := MkdirAll(parent, perm); err != nil {
+	if err := MkdirAllIn(tree, parent, perm); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(path, perm); err != nil {
+	if err := tree.Mkdir(path, perm); err != nil {
 		return err
 	}
-	return SyncDir(parent)
+	return tree.SyncDir(parent)
 }
 
 // SyncFile makes a file durable that was changed in place, also by other processes. A symlink is an error.

@@ -11,6 +11,10 @@ import (
 type Tree interface {
 	// Create returns an empty file in the directory of path. Close discards the file, unless it was renamed.
 	Create(path string, perm fs.FileMode) (Draft, error)
+	// Find returns nil if a path exists, and otherwise the error of os.Stat.
+	Find(path string) error
+	// Mkdir creates a directory in an existing one, unless it exists.
+	Mkdir(path string, perm fs.FileMode) error
 	Rename(from, to string) error
 	SyncDir(path string) error
 }
@@ -28,6 +32,15 @@ type OS struct{}
 
 // Create calls [Create].
 func (OS) Create(path string, perm fs.FileMode) (Draft, error) { return Create(path, perm) }
+
+// Find calls [os.Stat].
+func (OS) Find(path string) error {
+	_, err := os.Stat(path)
+	return err
+}
+
+// Mkdir calls [os.MkdirAll].
+func (OS) Mkdir(path string, perm fs.FileMode) error { return os.MkdirAll(path, perm) }
 
 // Rename calls [os.Rename].
 func (OS) Rename(from, to string) error { return os.Rename(from, to) }

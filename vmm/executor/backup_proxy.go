@@ -2,6 +2,7 @@ package executor
 
 import (
 	"cmp"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -61,7 +62,7 @@ func (v *vm) addProxy(boot *driver.Boot, open *storage.OpenVolume) error {
 	if err != nil {
 		return err
 	}
-	proxy := blockserver.GuestDisk{Name: blockserver.NewGuestName(), Source: source, IsFile: true, Size: uint64(info.Size())}
+	proxy := blockserver.GuestDisk{Name: blockserver.NewGuestName(rand.Reader), Source: source, IsFile: true, Size: uint64(info.Size())}
 
 	if v.rec.Nix != nil {
 		proxy.User = v.h.nixUser()

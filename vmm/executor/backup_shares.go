@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/guest/archive"
 	"github.com/blixard/blixard/vmm/nix"
@@ -127,7 +128,7 @@ func (h *Host) measureShare(ctx context.Context, wanted *hostv1.HostShare, resp 
 	if err != nil {
 		return err
 	}
-	spareBytes, err := storage.SpareBytes(h.volumes.Dir())
+	spareBytes, err := storage.SpareBytes(vfs.OS, h.volumes.Dir())
 	if err != nil {
 		return err
 	}
@@ -166,9 +167,9 @@ func (h *Host) StageShare(ctx context.Context, staged *hostv1.StagedShare, next 
 	}
 
 	// The share may be on the disk of the host's volumes, whose last space is kept for running guests.
-	hadShortage := storage.MeasureShortage(h.volumes.Dir(), nil) != nil
+	hadShortage := storage.MeasureShortage(vfs.OS, h.volumes.Dir(), nil) != nil
 	nextWithSpace := func() (*logv1.VolumeData, error) {
-		if !hadShortage && storage.MeasureShortage(h.volumes.Dir(), nil) != nil {
+		if !hadShortage && storage.MeasureShortage(vfs.OS, h.volumes.Dir(), nil) != nil {
 			return nil, storage.ErrDiskFull
 		}
 		if err := ctx.Err(); err != nil {

@@ -16,6 +16,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -93,7 +94,7 @@ func (b *bench) restoreVolume(desired *logv1.DesiredVolume, content []byte) {
 	b.check(os.WriteFile(path, content, 0o600))
 	var parts []*logv1.VolumeData
 	collect := func(part *logv1.VolumeData) error { parts = append(parts, part); return nil }
-	b.check(storage.SendDisk(b.t.Context(), path, func() error { return nil }, collect))
+	b.check(storage.SendDisk(b.t.Context(), vfs.OS, path, func() error { return nil }, collect))
 
 	desired.Written = true
 	b.reconcileOnly(desired)

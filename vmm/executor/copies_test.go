@@ -3,6 +3,7 @@ package executor
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -80,7 +81,7 @@ func testCopies(t *testing.T, r rig) {
 	r.awaitExit(i, vocab.Exited)
 	file := r.h.volumes.DiskPath(o.Uid)
 	data, _ := os.ReadFile(file)
-	if label, err := blockserver.ReadLabel(filepath.Dir(file)); err != nil || label.Confirmed == nil || len(label.Log.GetBitmap()) > 0 || !bytes.Contains(data, []byte("1-")) {
+	if label, err := blockserver.ReadLabel(vfs.OS, filepath.Dir(file)); err != nil || label.Confirmed == nil || len(label.Log.GetBitmap()) > 0 || !bytes.Contains(data, []byte("1-")) {
 		t.Fatalf("the label is %v (%v), or the file lacks the guest's mark", label, err)
 	}
 
@@ -101,8 +102,8 @@ func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *l
 	port, listenErr := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	s, err := blockserver.NewSupervisor(blockserver.Config{Dir: sockets, Log: slog.New(slog.DiscardHandler), Changed: func() {}})
 	err = errors.Join(err, os.WriteFile(filepath.Join(dir, blockserver.DiskFile), nil, 0o600), blockserver.CreateLabel(vfs.OS, dir, &logv1.CopyLabel{Partial: true}))
-	err = errors.Join(err, blockserver.CreateKey(vfs.OS, dir))
-	key, readErr := blockserver.ReadPublicKey(dir)
+	err = errors.Join(err, blockserver.CreateKey(vfs.OS, dir, rand.Reader))
+	key, readErr := blockserver.ReadPublicKey(vfs.OS, dir)
 	if err := errors.Join(listenErr, err, readErr); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -22,14 +23,14 @@ func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
 
 	b.startVM()
 	for _, dir := range dirs {
-		if err := storage.CheckDirUnlocked(dir); !errors.Is(err, storage.ErrInUse) {
+		if err := storage.CheckDirUnlocked(vfs.OS, dir); !errors.Is(err, storage.ErrInUse) {
 			t.Errorf("%s is not locked while the VM runs (%v)", dir, err)
 		}
 	}
 
 	b.killVM()
 	for _, dir := range dirs {
-		if err := storage.CheckDirUnlocked(dir); err != nil {
+		if err := storage.CheckDirUnlocked(vfs.OS, dir); err != nil {
 			t.Errorf("after the end of the VM: %v", err)
 		}
 	}

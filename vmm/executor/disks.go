@@ -14,6 +14,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -105,7 +106,7 @@ func (v *vm) claimReadOnlyDisks(spec *blixardv1.VMSpec, rec *record) error {
 
 		file := storage.DiskPath(v.paths.State, disk.Name)
 		size := max(disk.SizeBytes, disk.Source.GetSizeBytes())
-		isComplete := storage.CheckSize(file, int64(size)) == nil
+		isComplete := storage.CheckSize(vfs.OS, file, int64(size)) == nil
 		hasSameSource := v.rec != nil && v.rec.SourceDigests[disk.Name] == source
 		isCurrent[file] = isComplete && hasSameSource
 	}
@@ -167,7 +168,7 @@ func holdsData(path string) bool {
 		if err != nil {
 			found = !errors.Is(err, fs.ErrNotExist) // an unreadable file may hold data
 		} else {
-			found = entry.Type().IsRegular() && hostfs.Usage(file) > 0
+			found = entry.Type().IsRegular() && hostfs.Usage(vfs.OS, file) > 0
 		}
 
 		if found {

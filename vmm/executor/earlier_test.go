@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -59,7 +60,7 @@ func TestSnapshotsOfAnEarlierHostAreOrphaned(t *testing.T) {
 	b.cfg.HostID = "2"
 	b.reopenHost()
 	left := b.orphanedDisks()["snapshot 1-7"]
-	if _, _, err := storage.ReadManifest(left.GetPath()); err != nil {
+	if _, _, err := storage.ReadManifest(vfs.OS, left.GetPath()); err != nil {
 		t.Errorf("the snapshot is not orphaned: %v", err)
 	}
 }
@@ -89,7 +90,7 @@ func (b *bench) writeFakeSnapshot(t *testing.T, uid string) {
 	}
 
 	manifest := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}}
-	if err := manifest.Finalize(t.Context(), dir); err != nil {
+	if err := manifest.Finalize(t.Context(), vfs.OS, dir); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/vfio"
 	"github.com/blixard/blixard/vmm/meminfo"
@@ -57,7 +58,7 @@ func (h *Host) discoverFacts() error {
 		PortSpace:    portSpace(h.bootID),
 		Nix:          h.cfg.Nix != nil,
 		DiskFiles:    h.canMountDisks(),
-		DiskShortage: storage.MeasureShortage(h.paths.statesDir(), nil),
+		DiskShortage: storage.MeasureShortage(vfs.OS, h.paths.statesDir(), nil),
 	}
 	h.findLinks(h.facts)
 	h.pci = vfio.HostBus(isolate.AllowedPaths(h.cfg.AllowPaths).AllowsTarget)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
@@ -46,7 +47,7 @@ func (h *Host) hasShortage() bool {
 
 // measureShortage updates HostFacts.disk_shortage, and logs a change.
 func (h *Host) measureShortage(facts *logv1.HostFacts) {
-	shortage := storage.MeasureShortage(h.paths.statesDir(), facts.DiskShortage)
+	shortage := storage.MeasureShortage(vfs.OS, h.paths.statesDir(), facts.DiskShortage)
 	if shortage == facts.DiskShortage {
 		return
 	}

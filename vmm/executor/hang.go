@@ -7,6 +7,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
@@ -34,7 +35,7 @@ func (h *Host) testDisk() {
 	err := storage.WriteProbe(dir)
 
 	// The guest brings its shortage along: just above the threshold, its next writes would pause it here too.
-	shortage := storage.MeasureShortage(dir, &logv1.DiskShortage{})
+	shortage := storage.MeasureShortage(vfs.OS, dir, &logv1.DiskShortage{})
 
 	condition := vmm.DiskHasSpace
 	if err != nil {

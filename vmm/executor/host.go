@@ -69,6 +69,7 @@ type Host struct {
 	leases       leases
 
 	desiredRoots rootList
+	disks        *storage.Store // has volumes, snapshots and orphans
 	volumes      *storage.Volumes
 	servers      *blockserver.Supervisor
 	prefetcher   prefetcher
@@ -125,15 +126,18 @@ func New(cfg Config) (*Host, error) {
 // createStores creates the managers of volumes, snapshots, orphaned disks and templates.
 func (h *Host) createStores() {
 	state := h.cfg.StateDir
-	garbage := h.paths.garbageDir()
-
-	h.volumes = storage.NewVolumes(state, garbage, h.cfg.Log, func(inventory *logv1.VolumeInventory) {
-		h.sendObservation(vmm.Observed{Volumes: inventory})
+	h.disks = storage.New(storage.Config{
+		System:      storage.Linux,
+		Dir:         state,
+		Log:         h.cfg.Log,
+		OnInventory: func(inventory *logv1.VolumeInventory) { h.sendObservation(vmm.Observed{Volumes: inventory}) },
+		OnKept: func(revision uint64, missing []string) {
+			h.sendObservation(vmm.Observed{Kept: revision, Missing: missing})
+		},
 	})
-	h.snapshots = storage.NewSnapshots(state, garbage, h.cfg.Log, func(revision uint64, missing []string) {
-		h.sendObservation(vmm.Observed{Kept: revision, Missing: missing})
-	})
-	h.orphans = storage.NewOrphans(state, garbage, h.cfg.Log, h.volumes, h.snapshots)
+	h.volumes = h.disks.Volumes
+	h.snapshots = h.disks.Snapshots
+	h.orphans = h.disks.Orphans
 
 	templateDir := cmp.Or(h.cfg.TemplateDir, filepath.Join(state, "templates"))
 	h.templates = templates.NewStore(templateDir, h.cfg.Log)
@@ -209,23 +213,16 @@ func (h *Host) recoverAndStart() error {
 
 // recoverFiles creates the host's directories, and settles the changes of files that a crash has interrupted.
 func (h *Host) recoverFiles() error {
+	if err := h.disks.EmptyGarbage(); err != nil {
+		return fmt.Errorf("empty the garbage: %w", err)
+	}
 	if err := h.paths.createDirs(h.bootID); err != nil {
 		return fmt.Errorf("create the host's directories: %w", err)
 	}
 	if err := h.recordHost(); err != nil {
 		return fmt.Errorf("record the host in its directories: %w", err)
 	}
-
-	if err := h.orphans.Recover(); err != nil {
-		return fmt.Errorf("recover the orphaned disks: %w", err)
-	}
-	if err := h.snapshots.Recover(); err != nil {
-		return fmt.Errorf("list the snapshots: %w", err)
-	}
-	if err := h.volumes.Recover(); err != nil {
-		return fmt.Errorf("remove incomplete volumes: %w", err)
-	}
-	return nil
+	return h.disks.Recover()
 }
 
 // removeLeftovers removes the interfaces and cgroups that belong to no adopted VM, and incomplete snapshots.

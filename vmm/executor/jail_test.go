@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -52,7 +53,7 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 	dir := t.TempDir()
 	firecracker = filepath.Join(dir, fakevmm.Firecracker)
 	jailer = filepath.Join(dir, fakevmm.Jailer)
-	if err := errors.Join(hostfs.CopyFile(t.Context(), program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
+	if err := errors.Join(hostfs.CopyFile(t.Context(), vfs.OS, program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	return firecracker, jailer

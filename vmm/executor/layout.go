@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -27,7 +28,7 @@ func (l layout) leasesDir() string  { return filepath.Join(l.run, "leases") }
 func (l layout) routerDir() string  { return filepath.Join(l.run, "router") }
 func (l layout) serversDir() string { return filepath.Join(l.run, "b") }
 func (l layout) statesDir() string  { return filepath.Join(l.state, "vms") }
-func (l layout) garbageDir() string { return filepath.Join(l.state, "garbage") }
+func (l layout) garbageDir() string { return storage.GarbageDir(l.state) }
 
 func (l layout) stateOf(uid string) string      { return filepath.Join(l.statesDir(), uid) }
 func (l layout) consolePath(uid string) string  { return filepath.Join(l.stateOf(uid), "console.log") }
@@ -35,7 +36,7 @@ func (l layout) buildLogPath(uid string) string { return filepath.Join(l.stateOf
 
 const buildLogFile = "build.log"
 
-// createDirs creates the host's directories and empties the garbage. Run directories and leases from
+// createDirs creates the host's directories. Run directories and leases from
 // an earlier boot are removed.
 func (l layout) createDirs(bootID string) error {
 	// All run directories have paths of the same length, which must leave room for the name of a socket.
@@ -54,25 +55,8 @@ func (l layout) createDirs(bootID string) error {
 		return err
 	}
 
-	if err := l.emptyGarbage(); err != nil {
-		return fmt.Errorf("empty the garbage: %w", err)
-	}
-	for _, dir := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.garbageDir()} {
+	for _, dir := range []string{l.runsDir(), l.leasesDir(), l.statesDir()} {
 		if err := durable.MkdirAll(dir, 0o700); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// emptyGarbage keeps the directory itself, because a full XFS could not create it again.
-func (l layout) emptyGarbage() error {
-	entries, err := os.ReadDir(l.garbageDir())
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	for _, entry := range entries {
-		if err := os.RemoveAll(filepath.Join(l.garbageDir(), entry.Name())); err != nil {
 			return err
 		}
 	}

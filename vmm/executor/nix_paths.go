@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -169,7 +170,7 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 func (v *vm) checkSeenPath(path runnerPath, size int64) error {
 	switch {
 	case hostfs.Exists(path.Path):
-		return storage.CheckSize(path.Path, size)
+		return storage.CheckSize(vfs.OS, path.Path, size)
 	case path.IsShare:
 		return fmt.Errorf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one", path.Path)
 	}
@@ -207,7 +208,7 @@ func (v *vm) recordRunnerPaths(policy sizePolicy) error {
 			continue
 		}
 
-		size, err := storage.SizeToRecord(path.Path, seen[path.Path])
+		size, err := storage.SizeToRecord(vfs.OS, path.Path, seen[path.Path])
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
@@ -96,7 +97,7 @@ func (v *vm) withSnapshotRunner(assignment *logv1.Assignment, from *logv1.Restor
 	if storage.CheckUID(from.Uid) != nil {
 		return assignment
 	}
-	manifest, _, err := storage.ReadManifest(v.h.snapshots.Dir(from.Uid))
+	manifest, _, err := storage.ReadManifest(vfs.OS, v.h.snapshots.Dir(from.Uid))
 	if err != nil || manifest.Runner == "" {
 		return assignment
 	}
@@ -108,7 +109,7 @@ func (v *vm) withSnapshotRunner(assignment *logv1.Assignment, from *logv1.Restor
 
 // nixResumeCommand returns the command of a runner that waits for the memory of the snapshot in dir.
 func (v *vm) nixResumeCommand(ctx context.Context, boot driver.Boot, dir string) (driver.Command, error) {
-	manifest, _, err := storage.ReadManifest(dir)
+	manifest, _, err := storage.ReadManifest(vfs.OS, dir)
 	if err != nil {
 		return driver.Command{}, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -71,7 +72,7 @@ func (v *vm) checkRemovable(instance shim.Instance) error {
 	if hasKnownOwner && !sameIncarnation(v.rec.Instance, instance) {
 		return fmt.Errorf("this host has %v", v.rec.Instance)
 	}
-	return storage.CheckDirUnlocked(v.paths.State)
+	return storage.CheckDirUnlocked(vfs.OS, v.paths.State)
 }
 
 // removeStateDir removes the VM's directory with its record, and releases its user and its Nix roots. The directory is

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -25,7 +26,7 @@ func (v *vm) restoreDisks(ctx context.Context, drv driver.Driver, assignment *lo
 		return err
 	}
 	dir := v.h.snapshots.Dir(from.Uid)
-	manifest, _, err := storage.ReadManifest(dir)
+	manifest, _, err := storage.ReadManifest(vfs.OS, dir)
 	if err != nil {
 		return err
 	}
@@ -36,7 +37,7 @@ func (v *vm) restoreDisks(ctx context.Context, drv driver.Driver, assignment *lo
 			return err
 		}
 	}
-	if err := manifest.Verify(ctx, dir); err != nil {
+	if err := manifest.Verify(ctx, vfs.OS, dir); err != nil {
 		return err
 	}
 

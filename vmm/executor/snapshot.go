@@ -13,6 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -24,7 +25,7 @@ func (v *vm) takeSnapshot(ctx context.Context, action vmm.Action) (*logv1.Snapsh
 	}
 
 	v.checkExit()
-	if _, image, err := storage.ReadManifest(v.h.snapshots.Dir(action.Snapshot)); err == nil {
+	if _, image, err := storage.ReadManifest(vfs.OS, v.h.snapshots.Dir(action.Snapshot)); err == nil {
 		return image, nil // an earlier daemon has taken it
 	}
 
@@ -63,7 +64,7 @@ func (v *vm) writeSnapshot(ctx context.Context, action vmm.Action, dir string, m
 	if err := dropZeroPages(ctx, dir); err != nil {
 		return markIfSuperseded(ctx, err)
 	}
-	return manifest.Finalize(ctx, dir)
+	return manifest.Finalize(ctx, vfs.OS, dir)
 }
 
 // newManifest returns the manifest for a snapshot of the running guest, without its files.
@@ -97,10 +98,10 @@ func (v *vm) newManifest(ctx context.Context, spec *blixardv1.VMSpec) (*storage.
 func (v *vm) saveGuest(ctx context.Context, memoryMiB uint64, tmp string, manifest *storage.Manifest) error {
 	neededBytes := int64(max(memoryMiB, v.rec.BootMiB, 1)) << 20
 	for _, open := range v.rec.Volumes {
-		neededBytes += hostfs.Usage(v.h.volumes.DiskPath(open.Volume))
+		neededBytes += hostfs.Usage(vfs.OS, v.h.volumes.DiskPath(open.Volume))
 	}
 	v.h.orphans.MakeRoom(neededBytes)
-	if err := storage.CheckFreeSpace(tmp, neededBytes); err != nil {
+	if err := storage.CheckFreeSpace(vfs.OS, tmp, neededBytes); err != nil {
 		return err
 	}
 

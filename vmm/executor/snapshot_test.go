@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
@@ -43,7 +44,7 @@ func testSnapshot(t *testing.T, r rig) {
 		t.Fatal(done.Image, err)
 	}
 	t.Logf("%d KiB, paused %d ms", done.Image.SizeBytes>>10, done.Image.PausedMs)
-	if size := hostfs.Usage(r.h.snapshots.Dir("1-50")); size >= int64(a.Spec.MemoryMiB())<<20 {
+	if size := hostfs.Usage(vfs.OS, r.h.snapshots.Dir("1-50")); size >= int64(a.Spec.MemoryMiB())<<20 {
 		t.Errorf("the snapshot uses %d MiB: it has the pages of zeros", size>>20)
 	}
 	taken := r.lastTick(i.UID)
@@ -152,7 +153,7 @@ func testSnapshot(t *testing.T, r rig) {
 
 	r.sendAction(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 49, UIDs: []string{"1-50"}}})
 	r.awaitObserved("a list from before it", func(o vmm.Observed) bool { return o.Kept == 49 && o.Missing == nil })
-	if _, _, err := storage.ReadManifest(r.h.snapshots.Dir("1-50")); err != nil {
+	if _, _, err := storage.ReadManifest(vfs.OS, r.h.snapshots.Dir("1-50")); err != nil {
 		t.Error("a list from before it was taken has removed it:", err)
 	}
 	r.sendAction(vmm.Action{ID: 1000, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 70, UIDs: []string{"1-60"}}})
@@ -336,7 +337,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			r.must(vmm.Kill, i, nil)
 			r.awaitExit(i, vocab.Killed)
 			dir := r.h.snapshots.Dir("1-50")
-			m, _, err := storage.ReadManifest(dir)
+			m, _, err := storage.ReadManifest(vfs.OS, dir)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -377,7 +378,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			flip()
 			r.assertRestoreFails(&i, a, "is damaged")
 			flip()
-			if err := m.Verify(t.Context(), dir); err != nil {
+			if err := m.Verify(t.Context(), vfs.OS, dir); err != nil {
 				t.Fatal(err)
 			}
 			// The checksums match, but the hypervisor cannot load the memory.
@@ -492,7 +493,7 @@ func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 	if err := r.takeSnapshot(i, b); err != nil {
 		t.Fatal(err)
 	}
-	m, _, err := storage.ReadManifest(r.h.snapshots.Dir("1-50"))
+	m, _, err := storage.ReadManifest(vfs.OS, r.h.snapshots.Dir("1-50"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -574,14 +575,14 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 func (b *bench) updateChecksums(t *testing.T, uid string) {
 	t.Helper()
 	dir := b.h.snapshots.Dir(uid)
-	m, _, err := storage.ReadManifest(dir)
+	m, _, err := storage.ReadManifest(vfs.OS, dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Remove(filepath.Join(dir, storage.ManifestName)); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Finalize(t.Context(), dir); err != nil {
+	if err := m.Finalize(t.Context(), vfs.OS, dir); err != nil {
 		t.Fatal(err)
 	}
 }

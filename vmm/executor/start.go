@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
@@ -56,7 +57,7 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	action.Assignment = v.withSnapshotRunner(built, action.Restore)
 
 	// A process that this host has not started may still write to the disks: see package storage.
-	if err := storage.CheckDirUnlocked(v.paths.State); err != nil {
+	if err := storage.CheckDirUnlocked(vfs.OS, v.paths.State); err != nil {
 		return fmt.Errorf("can't start %v: %w", action.Instance, err)
 	}
 	if err := v.resolveRestore(); err != nil {

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/guest/archive"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
@@ -96,8 +97,8 @@ func (h *Host) ReadDisk(ctx context.Context, volume string, send func(*logv1.Vol
 		return nil
 	}
 
-	err = storage.SendDisk(ctx, path, checkUnchanged, send)
-	if errors.Is(err, unix.EIO) && blockserver.IsReplicated(filepath.Dir(path)) {
+	err = storage.SendDisk(ctx, vfs.OS, path, checkUnchanged, send)
+	if errors.Is(err, unix.EIO) && blockserver.IsReplicated(vfs.OS, filepath.Dir(path)) {
 		return fmt.Errorf("%w: %w; 'blixard volume verify' replaces unreadable blocks from another copy", storage.ErrTransfer, err)
 	}
 	return err

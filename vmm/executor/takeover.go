@@ -15,6 +15,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
@@ -104,7 +105,7 @@ func (v *vm) splitIntoVolumes(ctx context.Context, assignment *logv1.Assignment,
 	var names []string
 	for _, image := range images {
 		file := filepath.Join(dir, image.Disk)
-		if err := errors.Join(checkImageName(image.Disk), storage.CheckImageFits(image.Volume, file)); err != nil {
+		if err := errors.Join(checkImageName(image.Disk), storage.CheckImageFits(vfs.OS, image.Volume, file)); err != nil {
 			return err
 		}
 		names = append(names, image.Disk)
@@ -142,7 +143,7 @@ func checkImagesExist(dir string, images []string) error {
 
 // keepOtherFiles moves all entries of dir except the images to the working directory of an assignment.
 func (v *vm) keepOtherFiles(assignment *logv1.Assignment, dir string, images []string) error {
-	fill := func(path string) error {
+	fill := func(_ storage.System, path string) error {
 		if err := durable.MkdirAll(path, 0o700); err != nil {
 			return err
 		}
@@ -155,7 +156,7 @@ func (v *vm) keepOtherFiles(assignment *logv1.Assignment, dir string, images []s
 	if err := durable.SyncTree(dir); err != nil {
 		return err
 	}
-	return fill(v.paths.WorkDir())
+	return fill(storage.Linux, v.paths.WorkDir())
 }
 
 // openMicrovmDirectory opens the directory of a VM of microvm.nix's host module.
@@ -174,7 +175,7 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 		if err := checkOriginalIsOff(ctx, dir); err != nil {
 			return err
 		}
-		return storage.CheckDisksUnlocked(resolved)
+		return storage.CheckDisksUnlocked(vfs.OS, resolved)
 	}
 	if err := checkUnused(); err != nil {
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)

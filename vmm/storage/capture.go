@@ -33,7 +33,7 @@ func (v *Volumes) CheckCapturable(uid string) (format logv1.VolumeFormat, writer
 
 // CreateScratch returns an empty file without a name, on the file system of dir, which is Volumes.Dir.
 func CreateScratch(dir string) (*os.File, error) {
-	file, err := os.CreateTemp(dir, "backup*"+tempSuffix) // Volumes.Recover removes it after a crash
+	file, err := os.CreateTemp(dir, "backup*"+tempSuffix) // Store.Recover removes it after a crash
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func AppendFile(ctx context.Context, to *os.File, offset int64, from *os.File) (
 	if needed := AllocatedBytes(from); err == nil && needed > free {
 		return 0, fmt.Errorf("a temporary copy needs %d MiB, and %d MiB are free: %w", ceilMiB(needed), free>>20, unix.ENOSPC)
 	}
-	return copyContent(ctx, to, offset, SparseFile{from}, info.Size())
+	return copyContent(ctx, to, offset, Sparse(from), info.Size())
 }
 
 // HasReflinks reports whether AppendFile can share the blocks of volumes.

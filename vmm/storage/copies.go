@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -30,8 +29,19 @@ type guestServer struct {
 // errOtherCopy means that the directory of a volume has another copy than the desired state names.
 var errOtherCopy = errors.New("this host has another copy of the volume, which 'blixard disk list --orphaned' shows")
 
-// UseServers sets the supervisor that replicated volumes need. The call must precede all reconciliation and starts.
-func (v *Volumes) UseServers(s *blockserver.Supervisor) { v.servers = s }
+// BlockServers runs the block servers of a host. Production has a [blockserver.Supervisor], which describes the methods.
+type BlockServers interface {
+	Set(wants []blockserver.Want)
+	Sweep()
+	Supervises(volume string) bool
+	Report(volume string, report *logv1.ReplicationReport) (message string)
+	Stall(volume string) (logv1.FileFault, string)
+	Failure(volume string) string
+	AwaitClosed(guest string)
+}
+
+// UseServers sets the block servers that replicated volumes need. The call must precede all reconciliation and starts.
+func (v *Volumes) UseServers(s BlockServers) { v.servers = s }
 
 func isMirror(desired *logv1.DesiredVolume) bool {
 	return desired.GetReplication() != nil && !desired.Replication.Writer
@@ -85,7 +95,7 @@ func (v *Volumes) growCopy(desired *logv1.DesiredVolume) error {
 
 // checkCopy returns why the labelled file of a desired volume can't be believed, or can't be examined.
 func (v *Volumes) checkCopy(desired *logv1.DesiredVolume) error {
-	label, err := blockserver.ReadLabel(v.dirOf(desired.Uid))
+	label, err := blockserver.ReadLabel(v.sys, v.dirOf(desired.Uid))
 	if err != nil {
 		return err
 	}
@@ -95,7 +105,7 @@ func (v *Volumes) checkCopy(desired *logv1.DesiredVolume) error {
 
 // checkNotOutdated returns replica.ErrOutdated if a file of a volume has gone back in time.
 func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
-	label, err := blockserver.ReadLabel(v.dirOf(uid))
+	label, err := blockserver.ReadLabel(v.sys, v.dirOf(uid))
 	if err != nil {
 		return nil // a damaged label must not prevent a backup
 	}
@@ -109,15 +119,15 @@ func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
 
 // faultOf returns the result of replica.Fault for the label that was just read from a copy. The desired state may be nil.
 func (v *Volumes) faultOf(uid string, label *logv1.CopyLabel, desired *logv1.DesiredReplication) (logv1.FileFault, error) {
-	info, err := os.Lstat(v.DiskPath(uid))
+	info, err := v.sys.Lstat(v.DiskPath(uid))
 	if err != nil {
 		return logv1.FileFault_FILE_FAULT_UNSPECIFIED, err
 	}
 
-	fault, err := replica.Fault(label, desired, uint64(info.Size()))
+	fault, err := replica.Fault(label, desired, uint64(info.Size))
 	switch fault {
 	case logv1.FileFault_FILE_FAULT_SHRUNK:
-		err = fmt.Errorf("%w: %s has %d of %d bytes", err, v.DiskPath(uid), info.Size(), label.SizeBytes)
+		err = fmt.Errorf("%w: %s has %d of %d bytes", err, v.DiskPath(uid), info.Size, label.SizeBytes)
 	case logv1.FileFault_FILE_FAULT_OUTDATED:
 		// The receiver of a mirror that has shrunk erases its checkpoint.
 		err = fmt.Errorf("%w: was %s truncated, or put back from a snapshot or a backup?", err, v.dirOf(uid))
@@ -145,7 +155,8 @@ func (v *Volumes) reconcileServers() {
 
 	var wants []blockserver.Want
 	desiredVolumes := v.desiredReplicated()
-	for uid, desired := range desiredVolumes {
+	for _, uid := range slices.Sorted(maps.Keys(desiredVolumes)) {
+		desired := desiredVolumes[uid]
 		record, err := v.readRecord(uid)
 		if err != nil {
 			continue
@@ -163,8 +174,8 @@ func (v *Volumes) reconcileServers() {
 		wants = append(wants, want)
 	}
 
-	for uid, guest := range v.guests {
-		if guest.isActive {
+	for _, uid := range slices.Sorted(maps.Keys(v.guests)) {
+		if guest := v.guests[uid]; guest.isActive {
 			want := v.newWant(uid, desiredVolumes[uid])
 			want.Guest = guest.name
 			wants = append(wants, want)
@@ -177,7 +188,7 @@ func (v *Volumes) reconcileServers() {
 // desiredReplicated returns a new map with the newest desired state of each replicated volume, from the list or an assignment.
 func (v *Volumes) desiredReplicated() map[string]*logv1.DesiredVolume {
 	desiredVolumes := maps.Clone(v.assigned)
-	for _, listed := range v.desired {
+	for _, listed := range v.desired { // any order: the result is a map
 		if listed.Replication != nil && CheckUID(listed.Uid) == nil {
 			desiredVolumes[listed.Uid] = replica.NewerDesired(listed, desiredVolumes[listed.Uid])
 		}
@@ -191,7 +202,7 @@ func (v *Volumes) isServable(record volumeRecord) bool {
 	if v.busy[uid] != "" {
 		return false
 	}
-	if !blockserver.IsReplicated(v.dirOf(uid)) {
+	if !blockserver.IsReplicated(v.sys, v.dirOf(uid)) {
 		return false
 	}
 
@@ -249,7 +260,7 @@ func (v *Volumes) openCopy(vm string, desired *logv1.DesiredVolume, isIncoming b
 		}
 	}
 
-	disk.Server = blockserver.NewGuestName()
+	disk.Server = blockserver.NewGuestName(v.sys.Random())
 	disk.Bytes = int64(current.SizeMib) << 20
 	v.guests[desired.Uid] = &guestServer{vm: vm, name: disk.Server, isActive: !isIncoming}
 	v.assigned[desired.Uid] = desired
@@ -296,8 +307,8 @@ func (v *Volumes) CloseReplicationSessions(vm string) {
 
 // guestsOf returns the block servers under the shim of a VM.
 func (v *Volumes) guestsOf(vm string) (guests []*guestServer) {
-	for _, guest := range v.guests {
-		if guest.vm == vm {
+	for _, uid := range slices.Sorted(maps.Keys(v.guests)) {
+		if guest := v.guests[uid]; guest.vm == vm {
 			guests = append(guests, guest)
 		}
 	}
@@ -306,7 +317,7 @@ func (v *Volumes) guestsOf(vm string) (guests []*guestServer) {
 
 // reportCopy adds the key of a replicated volume, its fault, and the state of its block server to a report with a label.
 func (v *Volumes) reportCopy(report *logv1.VolumeReport) {
-	key, err := blockserver.ReadPublicKey(v.dirOf(report.Uid))
+	key, err := blockserver.ReadPublicKey(v.sys, v.dirOf(report.Uid))
 	if err != nil {
 		keepFirstError(report, err)
 	} else if report.Label != nil {

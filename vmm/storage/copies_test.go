@@ -24,12 +24,12 @@ type copyHost struct {
 
 func newCopyHost(t *testing.T, state string) copyHost {
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
-	h := copyHost{NewVolumes(state, state, log, func(*logv1.VolumeInventory) {}), t, state}
+	h := copyHost{newVolumes(Linux, state, state, log, func(*logv1.VolumeInventory) {}), t, state}
 	servers, err := blockserver.NewSupervisor(blockserver.Config{Dir: filepath.Join(state, "b")})
 	h.check(err)
 	servers.Close()
 	h.UseServers(servers)
-	h.check(h.Recover())
+	h.check(h.recover())
 	h.check(addOrphans(h.Volumes, state))
 	return h
 }
@@ -98,8 +98,8 @@ func TestLateAssignmentCreatesNoWithdrawnMirror(t *testing.T) {
 func TestEmptyArchiveEndsWithItsCopy(t *testing.T) {
 	endings := map[string]func(copyHost){
 		"deleted as an orphaned disk": func(h copyHost) {
-			orphans := NewOrphans(h.state, h.state, h.log, h.Volumes, NewSnapshots(h.state, h.state, h.log, nil))
-			h.check(orphans.Recover())
+			orphans := newOrphans(Linux, h.state, h.state, h.log, h.Volumes, newSnapshots(Linux, h.state, h.state, h.log, nil))
+			h.check(orphans.recover())
 			h.reconcile()
 			h.check(orphans.Delete("1-1"))
 		},
@@ -145,8 +145,8 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	plain.Uid = "2-2"
 	plain.Written = true
 	h.reconcile(other, plain)
-	left := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
-	h.check(left.Recover())
+	left := newOrphans(Linux, state, state, h.log, h.Volumes, newSnapshots(Linux, state, state, h.log, nil))
+	h.check(left.recover())
 	h.check(left.Adopt(t.Context(), "1-1", "2-2"))
 	if r := h.reconcile(plain); r.Uid != "2-2" || r.Replication != nil {
 		t.Errorf("the attached volume is %v", r)
@@ -175,8 +175,8 @@ func TestOutdatedCopyIsNotRead(t *testing.T) {
 func TestReconcileWaitsForTheEndOfASuspendedWriter(t *testing.T) {
 	state := t.TempDir()
 	h := newCopyHost(t, state)
-	orphans := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
-	h.check(orphans.Recover())
+	orphans := newOrphans(Linux, state, state, h.log, h.Volumes, newSnapshots(Linux, state, state, h.log, nil))
+	h.check(orphans.recover())
 	writer := desiredCopy(7, true)
 	writer.Written = false
 	h.reconcile(writer)

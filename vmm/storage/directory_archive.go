@@ -86,7 +86,7 @@ type member struct {
 
 // Archive returns the archive of a finished copy, and its size.
 func (c *DirectoryCopy) Archive() (_ RawDisk, size int64, _ error) {
-	disk := archiveDisk{scratch: SparseFile{c.Scratch}}
+	disk := archiveDisk{scratch: Sparse(c.Scratch)}
 	for _, entry := range c.entries {
 		header, err := encodeHeaderAt(entry.header, size)
 		if err != nil {
@@ -191,7 +191,7 @@ func unpackArchive(ctx context.Context, archive *os.File, size int64, dir string
 
 		start, err := position.Seek(0, io.SeekCurrent)
 		fill := func(file *os.File) error {
-			_, err := copyContent(ctx, file, 0, shiftedDisk{SparseFile{archive}, start}, header.Size)
+			_, err := copyContent(ctx, file, 0, shiftedDisk{Sparse(archive), start}, header.Size)
 			return err
 		}
 		return entryOfArchive(header, hypervisor), fill, err

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -65,7 +66,7 @@ func finishArchive(t *testing.T, directory *DirectoryCopy) (archive *os.File, co
 
 func unpackDirectory(t *testing.T, archive *os.File, hypervisor *shim.User) (string, error) {
 	dir := t.TempDir()
-	return dir, unpackArchive(t.Context(), archive, fileSize(archive.Name()), dir, hypervisor, func(what, name string) { t.Errorf("%s %s was left out", what, name) })
+	return dir, unpackArchive(t.Context(), archive, fileSize(vfs.OS, archive.Name()), dir, hypervisor, func(what, name string) { t.Errorf("%s %s was left out", what, name) })
 }
 
 func TestArchiveIsReadByTarAndByTheHost(t *testing.T) {
@@ -87,7 +88,7 @@ func TestArchiveIsReadByTarAndByTheHost(t *testing.T) {
 	if got := shellIn(t, restored, describe); err != nil || got != want {
 		t.Errorf("the host has extracted (%v):\n%s\nwant:\n%s", err, got, want)
 	}
-	if used := hostfs.Usage(restored) + hostfs.Usage(archive.Name()); used > 4<<20 {
+	if used := hostfs.Usage(vfs.OS, restored) + hostfs.Usage(vfs.OS, archive.Name()); used > 4<<20 {
 		t.Errorf("the holes were filled: %d bytes are used", used)
 	}
 	note := make([]byte, 3)
@@ -173,7 +174,7 @@ func TestDeviceIsArchivedButNotRestored(t *testing.T) {
 	archive := archiveDirectory(t, Archiver{}, source)
 	restored := t.TempDir()
 	leftOut := ""
-	err := unpackArchive(t.Context(), archive, fileSize(archive.Name()), restored, nil, func(what, name string) { leftOut += what + " " + name })
+	err := unpackArchive(t.Context(), archive, fileSize(vfs.OS, archive.Name()), restored, nil, func(what, name string) { leftOut += what + " " + name })
 	if leftOut != "the device device" {
 		t.Errorf("the restore has reported %q", leftOut)
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -114,7 +115,7 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send sendFunc) e
 		return send(headerPart(header))
 	}
 
-	sum, err := sendFile(ctx, file, header, send)
+	sum, err := sendContent(ctx, Sparse(file), header, send)
 	if err != nil {
 		return err
 	}
@@ -170,7 +171,7 @@ func readExtendedAttributes(file *os.File) (list []*logv1.ExtendedAttribute, err
 
 // ReceiveDirectory fills an empty directory from an untrusted stream of SendDirectory, as part of a Fill.
 func ReceiveDirectory(dir string, r io.Reader, runner *NixDirectory) error {
-	measure := func() *logv1.DiskShortage { return MeasureShortage(dir, nil) }
+	measure := func() *logv1.DiskShortage { return MeasureShortage(vfs.OS, dir, nil) }
 	next := untilShortage(partReader(bufio.NewReader(r)), measure)
 	if runner == nil {
 		return receiveEntries(dir, next, nil)
@@ -216,7 +217,9 @@ func receiveEntries(dir string, next nextFunc, hypervisor *shim.User) error {
 			header.Attributes.Uid = hypervisor.UID
 			header.Attributes.Gid = hypervisor.GID
 		}
-		fill := func(file *os.File) error { return receiveChunks(file, header.Bytes, header.Bytes, next) }
+		fill := func(file *os.File) error {
+			return receiveChunks(vfs.OSFile{File: file}, header.Bytes, header.Bytes, next)
+		}
 		return header, fill, nil
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -48,8 +49,8 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 	if _, err := unix.Getxattr(to+"/share/run", "user.a", nil); hasAttribute && err != nil {
 		t.Error(err)
 	}
-	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || hostfs.Exists(to+"/"+nix.HostKeyImage) || hostfs.Usage(to) > 1<<20 {
-		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, hostfs.Usage(to))
+	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || hostfs.Exists(to+"/"+nix.HostKeyImage) || hostfs.Usage(vfs.OS, to) > 1<<20 {
+		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, hostfs.Usage(vfs.OS, to))
 	}
 	for name, damaged := range map[string][]byte{
 		"without its end": whole[:len(whole)-5], "cut in a file": whole[:1000], "changed": bytes.Replace(whole, []byte("content"), []byte("Content"), 1),
@@ -117,7 +118,7 @@ func TestDirectoryOfAProcessKeepsAllNamesAndLinks(t *testing.T) {
 	from := t.TempDir()
 	to := t.TempDir()
 	mustSucceed(t, os.Symlink("/etc", from+"/link"))
-	mustSucceed(t, fillWith("data")(filepath.Join(from, nix.AgentImage)))
+	mustSucceed(t, fillWith("data")(Linux, filepath.Join(from, nix.AgentImage)))
 	mustSucceed(t, ReceiveDirectory(to, streamOf(t, from), nil))
 
 	wantFilePrefix(t, filepath.Join(to, nix.AgentImage), "data")
@@ -129,7 +130,7 @@ func TestDirectoryOfAProcessKeepsAllNamesAndLinks(t *testing.T) {
 func TestShortageEndsADirectoryWithinAFile(t *testing.T) {
 	from := t.TempDir()
 	to := t.TempDir()
-	mustSucceed(t, fillWith(strings.Repeat("x", 3*maxChunkBytes))(from+"/file"))
+	mustSucceed(t, fillWith(strings.Repeat("x", 3*maxChunkBytes))(Linux, from+"/file"))
 	written := func() int {
 		content, _ := os.ReadFile(to + "/file")
 		return bytes.Count(content, []byte("x"))

@@ -14,6 +14,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -59,7 +60,7 @@ func CheckDisk(disk *blixardv1.Disk) error {
 
 // FillDisk returns the Fill of a disk of a spec. With a nil store, the disk is blank even if it has a source.
 func FillDisk(ctx context.Context, store *artifact.Store, d *blixardv1.Disk) Fill {
-	return fillFile(func(f *os.File) error { return writeDisk(ctx, store, f, d) })
+	return fillFile(func(f vfs.File) error { return writeDisk(ctx, store, osFile(f), d) })
 }
 
 // CreateReadOnlyDisk atomically creates a read-only disk of a spec in the directory of its VM, unless it exists.

@@ -14,6 +14,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/diskimage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -135,8 +136,8 @@ func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
 	defer image.Close()
 	var stream bytes.Buffer
 	send := partWriter(&stream)
-	header := &logv1.VolumeHeader{Format: qcow2Format, SizeMib: 8, Bytes: uint64(fileSize(image.Name()))}
-	sum, err := sendFile(t.Context(), image, header, send)
+	header := &logv1.VolumeHeader{Format: qcow2Format, SizeMib: 8, Bytes: uint64(fileSize(vfs.OS, image.Name()))}
+	sum, err := sendContent(t.Context(), Sparse(image), header, send)
 	mustSucceed(t, err)
 	mustSucceed(t, send(sum.endMessage()))
 
@@ -149,8 +150,8 @@ func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
 	path := volumes.DiskPath(desired.Uid)
 	content, err := os.ReadFile(path)
 	mustSucceed(t, err)
-	if !bytes.Equal(content, imageContent()) || hostfs.Usage(path) >= 8<<20 {
-		t.Errorf("the volume is not the sparse disk of the image: it has %d bytes, and uses %d", len(content), hostfs.Usage(path))
+	if !bytes.Equal(content, imageContent()) || hostfs.Usage(vfs.OS, path) >= 8<<20 {
+		t.Errorf("the volume is not the sparse disk of the image: it has %d bytes, and uses %d", len(content), hostfs.Usage(vfs.OS, path))
 	}
 }
 

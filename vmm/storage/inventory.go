@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -31,7 +30,7 @@ func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if _, err := os.ReadDir(v.root); err != nil {
+	if _, err := v.sys.ReadDir(v.root); err != nil {
 		return nil, fmt.Errorf("list the volumes: %w", err)
 	}
 	v.reread(v.allUIDs()...)
@@ -43,7 +42,7 @@ func (v *Volumes) Refresh() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	for uid := range v.listed {
+	for _, uid := range slices.Sorted(maps.Keys(v.listed)) {
 		if v.mayHaveServer(uid) {
 			v.reread(uid)
 		}
@@ -57,8 +56,8 @@ const ScanInterval = 5 * time.Second
 // Rescan reports the unused volumes whose files have vanished, shrunk or returned.
 func (v *Volumes) Rescan() {
 	v.mu.Lock()
-	for uid, listed := range v.listed {
-		if !v.isOpen(uid) && v.fileBytes(uid) != listed.fileBytes {
+	for _, uid := range slices.Sorted(maps.Keys(v.listed)) {
+		if !v.isOpen(uid) && v.fileBytes(uid) != v.listed[uid].fileBytes {
 			v.pending[uid] = true
 		}
 	}
@@ -72,11 +71,11 @@ const missingFile = -1
 
 // fileBytes returns the size of a volume's file, or missingFile.
 func (v *Volumes) fileBytes(uid string) int64 {
-	info, err := os.Lstat(v.DiskPath(uid))
+	info, err := v.sys.Lstat(v.DiskPath(uid))
 	if err != nil {
 		return missingFile
 	}
-	return info.Size()
+	return info.Size
 }
 
 // allUIDs returns the volumes that have a directory or a desired state, or are in the inventory.
@@ -84,11 +83,11 @@ func (v *Volumes) allUIDs() []string {
 	uids := slices.Collect(maps.Keys(v.desired))
 	uids = slices.AppendSeq(uids, maps.Keys(v.listed))
 
-	entries, err := os.ReadDir(v.root)
+	entries, err := v.sys.ReadDir(v.root)
 	warnIfError(v.log, "failed to list the volumes", err)
 	for _, entry := range entries {
-		if entry.IsDir() && !strings.HasSuffix(entry.Name(), tempSuffix) {
-			uids = append(uids, entry.Name())
+		if entry.IsDir && !strings.HasSuffix(entry.Name, tempSuffix) {
+			uids = append(uids, entry.Name)
 		}
 	}
 
@@ -121,7 +120,7 @@ func (v *Volumes) reread(uids ...string) {
 // readVolume reads the files of a volume that has a directory. Errors go into the report.
 func (v *Volumes) readVolume(uid string) listedVolume {
 	fileBytes := v.fileBytes(uid)
-	isReplicated := blockserver.IsReplicated(v.dirOf(uid))
+	isReplicated := blockserver.IsReplicated(v.sys, v.dirOf(uid))
 
 	report, err := v.inspect(uid)
 	if report == nil {
@@ -137,7 +136,7 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 		keepFirstError(report, err)
 	}
 
-	label, err := blockserver.ReadLabel(v.dirOf(uid))
+	label, err := blockserver.ReadLabel(v.sys, v.dirOf(uid))
 	if err != nil {
 		keepFirstError(report, err)
 	} else if !report.Absent {
@@ -148,7 +147,7 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 		v.reportCopy(report)
 	}
 	if v.desired[uid] == nil && !v.isOpen(uid) {
-		report.WriteTime = modTime(v.DiskPath(uid))
+		report.WriteTime = modTime(v.sys, v.DiskPath(uid))
 	}
 
 	report.Error = strings.ToValidUTF8(report.Error, "?") // as protobuf requires

@@ -32,9 +32,9 @@ func TestVolumeThatIsDeletedDuringItsCreationIsRemoved(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	own := ownVolume(rawFormat, 5)
 
-	mustSucceed(t, s.Create(own, func(path string) error {
+	mustSucceed(t, s.Create(own, func(_ System, path string) error {
 		s.SetDesired(desiredList(removedVolume(own, 0)), 6) // this would hang if Create held the lock
-		return fillWith("data")(path)
+		return fillWith("data")(Linux, path)
 	}))
 
 	if s.Has(own.Uid) {

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
@@ -27,10 +26,10 @@ func firstLabel(desired *logv1.DesiredVolume) *logv1.CopyLabel {
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
 func (v *Volumes) ensureLabel(desired *logv1.DesiredVolume) (*logv1.CopyLabel, error) {
-	if err := blockserver.CreateLabel(vfs.OS, v.dirOf(desired.Uid), firstLabel(desired)); err != nil {
+	if err := blockserver.CreateLabel(v.sys, v.dirOf(desired.Uid), firstLabel(desired)); err != nil {
 		return nil, err
 	}
-	return blockserver.ReadLabel(v.dirOf(desired.Uid))
+	return blockserver.ReadLabel(v.sys, v.dirOf(desired.Uid))
 }
 
 // storeEpoch stores the epoch of a desired state without replication in the label of its file. That ends an earlier replication.
@@ -47,7 +46,7 @@ func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
 	dir := v.dirOf(desired.Uid)
 	isUnchanged := next == label
 	if isUnchanged {
-		if blockserver.IsReplicated(dir) { // the replication has begun after this epoch
+		if blockserver.IsReplicated(v.sys, dir) { // the replication has begun after this epoch
 			return replica.ErrStaleDesiredState
 		}
 		return nil
@@ -56,12 +55,12 @@ func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
 	// The label is computed again, because a block server may have changed it before UpdateLabel has the lock.
 	// The key goes before the new label is stored, because after a crash only the old label shows that this desired state is
 	// the newer one.
-	return blockserver.UpdateLabel(vfs.OS, dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+	return blockserver.UpdateLabel(v.sys, dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		next, err := replica.SoleLabel(label, desired)
 		if err != nil {
 			return nil, err
 		}
-		return next, blockserver.RemoveKey(vfs.OS, dir)
+		return next, blockserver.RemoveKey(v.sys, dir)
 	})
 }
 
@@ -76,7 +75,7 @@ func (v *Volumes) beginReplication(desired *logv1.DesiredVolume) error {
 	if isSole && replica.CompareEpochs(label.LastWriteEpoch, replica.VersionOf(desired)) > 0 {
 		return replica.ErrStaleDesiredState
 	}
-	return blockserver.CreateKey(vfs.OS, v.dirOf(desired.Uid))
+	return blockserver.CreateKey(v.sys, v.dirOf(desired.Uid), v.sys.Random())
 }
 
 // serverEndTimeout is how long a start waits for the last block server of a volume that has one copy again.
@@ -93,7 +92,7 @@ func (v *Volumes) AwaitBlockServers(ctx context.Context, mounts []*logv1.VolumeC
 
 // awaitEndOfReplication waits while a block server keeps a guest from opening a volume directly.
 func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.DesiredVolume) {
-	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.dirOf(assigned.Uid)) {
+	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.sys, v.dirOf(assigned.Uid)) {
 		return
 	}
 
@@ -109,9 +108,5 @@ func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.Des
 		return errors.Is(err, blockserver.ErrServed)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, serverEndTimeout)
-	defer cancel()
-	for isServed() && ctx.Err() == nil {
-		time.Sleep(pollInterval)
-	}
+	poll(ctx, v.sys, serverEndTimeout, func() bool { return !isServed() })
 }

@@ -23,7 +23,7 @@ func ownVolume(format logv1.VolumeFormat, epoch uint64) *logv1.DesiredVolume {
 }
 
 func fillWith(content string) Fill {
-	return func(path string) error { return os.WriteFile(path, []byte(content), 0o600) }
+	return func(_ System, path string) error { return os.WriteFile(path, []byte(content), 0o600) }
 }
 
 // wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of a desired state.

@@ -3,13 +3,13 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/proto/advice"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
@@ -34,9 +34,30 @@ func inUseError(locked string) error {
 	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %s' shows on that host", ErrInUse, locked, advice.Word(locked))
 }
 
+// LockDir takes the lock of a directory as a shim does, or returns ErrInUse.
+func LockDir(fsys vfs.FS, dir string) (unlock func(), _ error) {
+	lock, err := fsys.Open(filepath.Join(dir, vmdir.LockFile), os.O_CREATE|unix.O_NOFOLLOW)
+	if err != nil {
+		return nil, err
+	}
+	unlock = func() {
+		lock.UnlockBytes() // closing is not enough: a child that is being forked has a copy of the descriptor until its exec
+		_ = lock.Close()   // nothing was written
+	}
+
+	if err := lock.TryLockBytes(); err != nil {
+		unlock()
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			return nil, inUseError(lock.Name())
+		}
+		return nil, fmt.Errorf("take the lock of %s: %w", dir, err)
+	}
+	return unlock, nil
+}
+
 // CheckDirUnlocked returns ErrInUse if a writer has locked the directory of a VM or a volume.
-func CheckDirUnlocked(dir string) error {
-	isHeld, err := vmdir.Held(dir)
+func CheckDirUnlocked(fsys vfs.FS, dir string) error {
+	isHeld, err := vmdir.Held(fsys, dir)
 	if err != nil {
 		return err
 	}
@@ -50,70 +71,44 @@ func CheckDirUnlocked(dir string) error {
 const minDiskBytes = 1 << 20
 
 // CheckDisksUnlocked returns ErrInUse if a process has a lock on a disk, or on any disk below a directory.
-func CheckDisksUnlocked(root string) error {
-	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || !entry.Type().IsRegular() {
-			return nil // a missing or damaged disk must remain deletable
+func CheckDisksUnlocked(fsys vfs.FS, root string) (first error) {
+	// A missing or damaged disk must remain deletable.
+	_ = vfs.Walk(fsys, root, func(path string, info vfs.Info) error {
+		isDisk := info.IsRegular && (path == root || info.Size >= minDiskBytes)
+		if isDisk && first == nil {
+			first = checkLocks(fsys, path, vfs.File.AreBytesLocked, vfs.File.IsLocked)
 		}
-
-		info, err := entry.Info()
-		isLarge := err == nil && info.Size() >= minDiskBytes
-		isDisk := path == root || isLarge
-		if !isDisk {
-			return nil
-		}
-		return checkFile(path, checkUnlocked, checkNoFlock)
+		return nil
 	})
+	return first
 }
 
-// checkFile opens a file, and returns the first error of the checks. A file that can't be opened passes.
-func checkFile(path string, checks ...func(*os.File) error) error {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+// checkLocks opens a file, and returns ErrInUse if one of the tests finds a lock. A file that can't be opened passes.
+func checkLocks(fsys vfs.FS, path string, tests ...func(vfs.File) (bool, error)) error {
+	f, err := fsys.OpenRead(path)
 	if err != nil {
 		return nil
 	}
 	defer f.Close()
 
-	for _, check := range checks {
-		if err := check(f); err != nil {
-			return err
+	for _, test := range tests {
+		isLocked, err := test(f)
+		if err != nil {
+			return fmt.Errorf("test the lock of %s: %w", path, err)
+		}
+		if isLocked {
+			return inUseError(path)
 		}
 	}
 	return nil
 }
 
-// checkUnlocked returns ErrInUse if a process has locked any bytes of f.
-func checkUnlocked(f *os.File) error {
-	lock := unix.Flock_t{Type: unix.F_WRLCK}
-	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock); err != nil {
-		return fmt.Errorf("test the lock of %s: %w", f.Name(), err)
-	}
-	if lock.Type != unix.F_UNLCK {
-		return inUseError(f.Name())
-	}
-	return nil
-}
-
-// checkNoFlock returns ErrInUse if a process has an exclusive flock on f. Such a lock can only be tested by taking one.
-func checkNoFlock(f *os.File) error {
-	err := unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return inUseError(f.Name())
-	}
-	if err != nil {
-		return fmt.Errorf("test the lock of %s: %w", f.Name(), err)
-	}
-
-	// Closing is not enough: a child that is being forked has a copy of the descriptor until its exec.
-	return unix.Flock(int(f.Fd()), unix.LOCK_UN)
-}
-
 // checkNoHypervisor returns ErrInUse if a process other than a block server has locked a volume.
 func (v *Volumes) checkNoHypervisor(uid string) error {
-	if err := CheckDirUnlocked(v.dirOf(uid)); err != nil {
+	if err := CheckDirUnlocked(v.sys, v.dirOf(uid)); err != nil {
 		return err
 	}
-	return checkFile(v.DiskPath(uid), checkUnlocked)
+	return checkLocks(v.sys, v.DiskPath(uid), vfs.File.AreBytesLocked)
 }
 
 // checkUnused returns ErrInUse if a process has locked a volume. The block servers of this daemon don't count, because
@@ -126,5 +121,5 @@ func (v *Volumes) checkUnused(uid string) error {
 	if v.servers != nil && v.servers.Supervises(uid) {
 		return nil
 	}
-	return checkFile(v.DiskPath(uid), checkNoFlock)
+	return checkLocks(v.sys, v.DiskPath(uid), vfs.File.IsLocked)
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -58,9 +59,9 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 
 		state := filepath.Dir(s.Dir())
 		log := slog.New(slog.DiscardHandler)
-		snapshots := NewSnapshots(state, s.garbage, log, nil)
-		left := NewOrphans(state, s.garbage, log, s.Volumes, snapshots)
-		if err := errors.Join(snapshots.Recover(), left.Recover()); err != nil {
+		snapshots := newSnapshots(Linux, state, s.garbage, log, nil)
+		left := newOrphans(Linux, state, s.garbage, log, s.Volumes, snapshots)
+		if err := errors.Join(snapshots.recover(), left.recover()); err != nil {
 			s.t.Fatal(err)
 		}
 		return left
@@ -103,7 +104,7 @@ func TestRecoverKeepsAVolumeThatIsBeingWritten(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
 
-	err := s.Create(desiredVolume("1-1", 8, rawFormat), fillFile(func(f *os.File) error {
+	err := s.Create(desiredVolume("1-1", 8, rawFormat), fillFile(func(f vfs.File) error {
 		newVolumeFixture(t, state)
 		return f.Truncate(8 << 20)
 	}))

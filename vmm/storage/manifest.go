@@ -13,12 +13,10 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -70,8 +68,8 @@ var (
 )
 
 // ReadManifest returns the manifest of the snapshot in dir, and its summary for the cluster.
-func ReadManifest(dir string) (*Manifest, *logv1.SnapshotImage, error) {
-	content, err := vmdir.ReadFile(filepath.Join(dir, ManifestName), maxManifestSize)
+func ReadManifest(fsys vfs.FS, dir string) (*Manifest, *logv1.SnapshotImage, error) {
+	content, err := vfs.ReadFile(fsys, filepath.Join(dir, ManifestName), maxManifestSize)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil, errNoSnapshot
 	}
@@ -86,7 +84,7 @@ func ReadManifest(dir string) (*Manifest, *logv1.SnapshotImage, error) {
 
 	sum := sha256.Sum256(content)
 	summary := &logv1.SnapshotImage{
-		SizeBytes:   uint64(hostfs.Usage(dir)),
+		SizeBytes:   uint64(hostfs.Usage(fsys, dir)),
 		Sha256:      hex.EncodeToString(sum[:]),
 		Version:     manifest.Version,
 		Machine:     manifest.Machine,
@@ -97,20 +95,20 @@ func ReadManifest(dir string) (*Manifest, *logv1.SnapshotImage, error) {
 }
 
 // checksumFile returns the size and checksum of the file with a name relative to dir.
-func checksumFile(ctx context.Context, dir, name string) (SavedFile, error) {
-	file, err := os.OpenFile(filepath.Join(dir, name), os.O_RDONLY|unix.O_NOFOLLOW, 0)
+func checksumFile(ctx context.Context, fsys vfs.FS, dir, name string) (SavedFile, error) {
+	file, err := fsys.OpenRead(filepath.Join(dir, name))
 	if err != nil {
 		return SavedFile{}, err
 	}
 	defer file.Close()
 
-	info, err := file.Stat()
+	info, err := file.Info()
 	if err != nil {
 		return SavedFile{}, err
 	}
 
 	sum := sha256.New()
-	err = hostfs.EachBlock(ctx, file, info.Size(), func(at int64, block []byte) error {
+	err = hostfs.EachBlock(ctx, file, info.Size, func(at int64, block []byte) error {
 		sum.Write(binary.BigEndian.AppendUint64(nil, uint64(at)))
 		sum.Write(block)
 		return nil
@@ -118,21 +116,21 @@ func checksumFile(ctx context.Context, dir, name string) (SavedFile, error) {
 	if err != nil {
 		return SavedFile{}, err
 	}
-	return SavedFile{Name: name, Size: info.Size(), Sum: hex.EncodeToString(sum.Sum(nil))}, nil
+	return SavedFile{Name: name, Size: info.Size, Sum: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
 // checksumFiles returns the size and checksum of each file below dir, sorted by name.
-func checksumFiles(ctx context.Context, dir string) (list []SavedFile, err error) {
-	err = filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			return err
+func checksumFiles(ctx context.Context, fsys vfs.FS, dir string) (list []SavedFile, err error) {
+	err = vfs.Walk(fsys, dir, func(path string, info vfs.Info) error {
+		if info.IsDir {
+			return nil
 		}
 
 		name, err := filepath.Rel(dir, path)
 		if err != nil {
 			return err
 		}
-		saved, err := checksumFile(ctx, dir, name)
+		saved, err := checksumFile(ctx, fsys, dir, name)
 		if err != nil {
 			return err
 		}
@@ -145,13 +143,13 @@ func checksumFiles(ctx context.Context, dir string) (list []SavedFile, err error
 }
 
 // Verify returns an error unless the files in dir match the manifest.
-func (m *Manifest) Verify(ctx context.Context, dir string) error {
+func (m *Manifest) Verify(ctx context.Context, fsys vfs.FS, dir string) error {
 	for _, want := range m.Files {
 		if !filepath.IsLocal(want.Name) {
 			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestName, want.Name)
 		}
 
-		got, err := checksumFile(ctx, dir, want.Name)
+		got, err := checksumFile(ctx, fsys, dir, want.Name)
 		if err != nil {
 			return fmt.Errorf("the snapshot is damaged: %w", err)
 		}
@@ -163,10 +161,10 @@ func (m *Manifest) Verify(ctx context.Context, dir string) error {
 }
 
 // Finalize records the size and checksum of each file below dir, and writes the manifest there.
-func (m *Manifest) Finalize(ctx context.Context, dir string) (err error) {
-	m.Files, err = checksumFiles(ctx, dir)
+func (m *Manifest) Finalize(ctx context.Context, fsys vfs.FS, dir string) (err error) {
+	m.Files, err = checksumFiles(ctx, fsys, dir)
 	if err != nil {
 		return fmt.Errorf("compute the checksums of the snapshot: %w", err)
 	}
-	return vmdir.WriteJSON(dir, ManifestName, m)
+	return vfs.WriteJSON(fsys, filepath.Join(dir, ManifestName), m)
 }

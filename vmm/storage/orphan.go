@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -20,7 +19,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -48,6 +47,7 @@ var ErrOrphan = errors.New("the orphaned disk can't be used")
 //
 // The disks in the trash have the same form, and also end by themselves: see trash.go.
 type Orphans struct {
+	sys           System
 	root, garbage string
 	log           *slog.Logger
 	volumes       *Volumes
@@ -58,10 +58,11 @@ type Orphans struct {
 	trash    trashIndex
 }
 
-// NewOrphans returns the orphaned files below the directory state. From then on, volumes moves the files that it
+// newOrphans returns the orphaned files below the directory state. From then on, volumes moves the files that it
 // must keep there.
-func NewOrphans(state, garbage string, log *slog.Logger, volumes *Volumes, snapshots *Snapshots) *Orphans {
+func newOrphans(sys System, state, garbage string, log *slog.Logger, volumes *Volumes, snapshots *Snapshots) *Orphans {
 	orphans := &Orphans{
+		sys:       sys,
 		root:      filepath.Join(state, "orphaned"),
 		garbage:   garbage,
 		log:       log,
@@ -96,12 +97,12 @@ const unmeasured = -1
 // Add durably moves a file or directory to the orphaned files, or with an Expiry to the trash.
 // Add sets the Time and the Bytes of the description.
 func (l *Orphans) Add(path string, orphan Orphan) error {
-	orphan.Time = time.Now().UTC()
+	orphan.Time = l.sys.Now().UTC()
 	orphan.Bytes = unmeasured
-	if _, isRegular := regularSize(path); isRegular || orphan.Expiry == nil {
-		orphan.Bytes = hostfs.Usage(path)
+	if _, isRegular := regularSize(l.sys, path); isRegular || orphan.Expiry == nil {
+		orphan.Bytes = hostfs.Usage(l.sys, path)
 	}
-	size, err := SizeToRecord(path, orphan.FileBytes)
+	size, err := SizeToRecord(l.sys, path, orphan.FileBytes)
 	warnIfError(l.log, "failed to sync an orphaned disk", err)
 	orphan.FileBytes = size
 
@@ -113,29 +114,29 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	tmp := dir + tempSuffix
 
 	// The description comes first. After a crash here, the data are still at path, and Recover discards tmp.
-	if err := durable.MkdirAll(tmp, 0o700); err != nil {
+	if err := durable.MkdirAllIn(l.sys, tmp, 0o700); err != nil {
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
-	if err := vmdir.WriteJSON(tmp, orphanFile, orphan); err != nil {
-		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, errors.Join(err, os.RemoveAll(tmp)))
+	if err := vfs.WriteJSON(l.sys, filepath.Join(tmp, orphanFile), orphan); err != nil {
+		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, errors.Join(err, l.sys.RemoveAll(tmp)))
 	}
 
 	// After a crash from here on, Recover finds the data in tmp, and completes the call.
 	data := filepath.Join(tmp, orphanData)
-	if err := durable.Rename(path, data); err != nil {
+	if err := durable.RenameIn(l.sys, path, data); err != nil {
 		// If only the sync has failed, the data are in tmp, and keep their description.
-		if !hostfs.Exists(data) {
-			err = errors.Join(err, os.Remove(filepath.Join(tmp, orphanFile)), os.Remove(tmp))
+		if !has(l.sys, data) {
+			err = errors.Join(err, l.sys.Remove(filepath.Join(tmp, orphanFile)), l.sys.Remove(tmp))
 		}
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
-	warnIfError(l.log, "failed to change the owner of an orphaned disk", hostfs.ReclaimFile(data))
-	if err := durable.Rename(tmp, dir); err != nil {
+	warnIfError(l.log, "failed to change the owner of an orphaned disk", l.sys.Reclaim(data))
+	if err := durable.RenameIn(l.sys, tmp, dir); err != nil {
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 
 	if orphan.Expiry != nil {
-		l.trash.put(id, orphan)
+		l.trash.put(id, orphan, l.sys.Uptime())
 		l.log.Info("moved a disk to the trash", "id", id, "vm", orphan.VM, "disk", orphan.Disk, "why", orphan.Reason)
 		return nil
 	}
@@ -146,19 +147,19 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 
 // AddAllSnapshots moves each complete snapshot to the orphaned files. No snapshot may be in progress.
 func (l *Orphans) AddAllSnapshots(reason string) error {
-	entries, err := os.ReadDir(l.snapshots.root)
+	entries, err := l.sys.ReadDir(l.snapshots.root)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("list the snapshots: %w", err)
 	}
 
 	for _, entry := range entries {
-		if isTemporary(entry.Name()) {
+		if isTemporary(entry.Name) {
 			continue
 		}
 
-		dir := l.snapshots.Dir(entry.Name())
-		orphan := Orphan{Disk: "snapshot " + entry.Name(), Reason: reason}
-		if manifest, _, err := ReadManifest(dir); err == nil {
+		dir := l.snapshots.Dir(entry.Name)
+		orphan := Orphan{Disk: "snapshot " + entry.Name, Reason: reason}
+		if manifest, _, err := ReadManifest(l.sys, dir); err == nil {
 			orphan.VMUID = manifest.Instance.UID
 		}
 		if err := l.Add(dir, orphan); err != nil {
@@ -168,30 +169,30 @@ func (l *Orphans) AddAllSnapshots(reason string) error {
 	return nil
 }
 
-// Recover creates the directories, and completes or discards interrupted calls of Add.
-func (l *Orphans) Recover() error {
-	return errors.Join(recoverOrphansIn(l.root), recoverOrphansIn(l.trashDir), l.loadTrash())
+// recover creates the directories, and completes or discards interrupted calls of Add.
+func (l *Orphans) recover() error {
+	return errors.Join(recoverOrphansIn(l.sys, l.root), recoverOrphansIn(l.sys, l.trashDir), l.loadTrash())
 }
 
-func recoverOrphansIn(root string) error {
-	if err := durable.MkdirAll(root, 0o700); err != nil {
+func recoverOrphansIn(fsys vfs.FS, root string) error {
+	if err := durable.MkdirAllIn(fsys, root, 0o700); err != nil {
 		return err
 	}
 
-	incomplete, err := filepath.Glob(filepath.Join(root, "*"+tempSuffix))
+	incomplete, err := listTemporary(fsys, root)
 	for _, tmp := range incomplete {
-		if hostfs.Exists(filepath.Join(tmp, orphanData)) {
-			err = errors.Join(err, durable.Rename(tmp, strings.TrimSuffix(tmp, tempSuffix)))
+		if has(fsys, filepath.Join(tmp, orphanData)) {
+			err = errors.Join(err, durable.RenameIn(fsys, tmp, strings.TrimSuffix(tmp, tempSuffix)))
 		} else {
-			err = errors.Join(err, os.RemoveAll(tmp))
+			err = errors.Join(err, fsys.RemoveAll(tmp))
 		}
 	}
 	return err
 }
 
 // readOrphan returns the description in a directory. If that is unreadable, Reason has the error.
-func readOrphan(dir string) (orphan Orphan) {
-	content, err := vmdir.ReadFile(filepath.Join(dir, orphanFile), maxRecordBytes)
+func readOrphan(fsys vfs.FS, dir string) (orphan Orphan) {
+	content, err := vfs.ReadFile(fsys, filepath.Join(dir, orphanFile), maxRecordBytes)
 	if err != nil {
 		return Orphan{Reason: err.Error()}
 	}
@@ -211,16 +212,16 @@ func (l *Orphans) List() ([]*logv1.OrphanedDisk, error) {
 // ListWithTrash returns all disks that no VM uses. Those in the trash have an ExpireTime.
 func (l *Orphans) ListWithTrash() (list []*logv1.OrphanedDisk, _ error) {
 	for _, root := range []string{l.trashDir, l.root} {
-		entries, err := os.ReadDir(root)
+		entries, err := l.sys.ReadDir(root)
 		if err != nil {
 			return nil, fmt.Errorf("list the orphaned disks: %w", err)
 		}
 
 		for _, entry := range entries {
-			if !entry.IsDir() || isTemporary(entry.Name()) {
+			if !entry.IsDir || isTemporary(entry.Name) {
 				continue
 			}
-			if disk := l.describe(root, entry.Name()); disk != nil {
+			if disk := l.describe(root, entry.Name); disk != nil {
 				list = append(list, disk)
 			}
 		}
@@ -236,11 +237,11 @@ func (l *Orphans) ListWithTrash() (list []*logv1.OrphanedDisk, _ error) {
 func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
 	dir := filepath.Join(root, id)
 	data := filepath.Join(dir, orphanData)
-	if root == l.root && isHardLinked(data) {
+	if root == l.root && isHardLinked(l.sys, data) {
 		return nil
 	}
 
-	orphan := readOrphan(dir)
+	orphan := readOrphan(l.sys, dir)
 	disk := &logv1.OrphanedDisk{
 		Id:         id,
 		Vm:         orphan.VM,
@@ -258,24 +259,24 @@ func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
 	if root == l.trashDir && orphan.Expiry != nil {
 		remaining := orphan.Expiry.Remaining
 		if trashed, isCounting := l.trash.get(id); isCounting {
-			remaining = trashed.remaining()
+			remaining = trashed.remaining(l.sys.Uptime())
 		}
-		disk.ExpireTime = timestamppb.New(time.Now().Add(remaining))
+		disk.ExpireTime = timestamppb.New(l.sys.Now().Add(remaining))
 	}
-	if CheckSize(data, orphan.FileBytes) != nil {
+	if CheckSize(l.sys, data, orphan.FileBytes) != nil {
 		disk.Outdated = true
 		disk.Reason += "; " + ErrShrunk.Error()
 	}
 
 	// Only a disk image has a format.
-	if size, isRegular := regularSize(data); isRegular {
+	if size, isRegular := regularSize(l.sys, data); isRegular {
 		disk.Format = rawFormat
 		disk.SizeMib = ceilMiB(size)
 	} else {
 		disk.Directory = orphan.Disk == bootspec.DirectoryDisk
 	}
 
-	if !hostfs.Exists(dir) { // a sweep has purged it meanwhile
+	if !has(l.sys, dir) { // a sweep has purged it meanwhile
 		return nil
 	}
 	return disk
@@ -319,7 +320,7 @@ func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 	if desired != nil && (desired.CopyId == report.CopyId || mayBeAnyCopy) {
 		return false
 	}
-	return !isHardLinked(v.DiskPath(report.Uid))
+	return !isHardLinked(v.sys, v.DiskPath(report.Uid))
 }
 
 func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk {
@@ -342,9 +343,9 @@ func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk
 		Disk:       orphan.Disk,
 		Reason:     orphan.Reason,
 		Path:       path,
-		SizeBytes:  uint64(hostfs.Usage(path)),
+		SizeBytes:  uint64(hostfs.Usage(v.sys, path)),
 		SizeMib:    report.SizeMib,
-		OrphanTime: modTime(path),
+		OrphanTime: modTime(v.sys, path),
 		Directory:  report.Format == directoryFormat,
 	}
 	if !disk.Directory {
@@ -381,13 +382,9 @@ func (v *Volumes) noteRemoval(id string) {
 
 // isHardLinked reports whether a file has a second name, which means that Attach has made it a
 // volume.
-func isHardLinked(path string) bool {
-	info, err := os.Lstat(path)
-	if err != nil || !info.Mode().IsRegular() {
-		return false
-	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && stat.Nlink > 1
+func isHardLinked(fsys vfs.FS, path string) bool {
+	info, err := fsys.Lstat(path)
+	return err == nil && info.IsRegular && info.Links > 1
 }
 
 // listUnknown returns the snapshots that the cluster cannot use, because its backup is
@@ -396,10 +393,10 @@ func (s *Snapshots) listUnknown() (list []*logv1.OrphanedDisk) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	entries, err := os.ReadDir(s.root)
+	entries, err := s.sys.ReadDir(s.root)
 	warnIfError(s.log, "failed to list the snapshots", err)
 	for _, entry := range entries {
-		uid := entry.Name()
+		uid := entry.Name
 		isUnknown := s.keep != nil && s.keep.Unknown(uid)
 		if isTemporary(uid) || !isUnknown {
 			continue
@@ -410,10 +407,10 @@ func (s *Snapshots) listUnknown() (list []*logv1.OrphanedDisk) {
 			Id:         uid,
 			Reason:     "the snapshot was taken after the backup from which the cluster was restored",
 			Path:       dir,
-			SizeBytes:  uint64(hostfs.Usage(dir)),
-			OrphanTime: modTime(dir),
+			SizeBytes:  uint64(hostfs.Usage(s.sys, dir)),
+			OrphanTime: modTime(s.sys, dir),
 		}
-		if manifest, _, err := ReadManifest(dir); err == nil {
+		if manifest, _, err := ReadManifest(s.sys, dir); err == nil {
 			disk.VmUid = manifest.Instance.UID
 		}
 		list = append(list, disk)
@@ -448,10 +445,10 @@ func (l *Orphans) findUnused(id string) (*logv1.OrphanedDisk, string, error) {
 		return nil, "", err
 	}
 
-	if err := CheckDirUnlocked(dir); err != nil {
+	if err := CheckDirUnlocked(l.sys, dir); err != nil {
 		return nil, "", err
 	}
-	if err := CheckDisksUnlocked(disk.Path); err != nil {
+	if err := CheckDisksUnlocked(l.sys, disk.Path); err != nil {
 		return nil, "", err
 	}
 	return disk, dir, nil
@@ -476,12 +473,12 @@ func (l *Orphans) Delete(id string) error {
 
 // removeDir atomically removes the directory of a disk. The caller holds l.mu.
 func (l *Orphans) removeDir(dir, id string) error {
-	garbage := garbagePath(l.garbage, "orphan", id)
-	if err := durable.Rename(dir, garbage); err != nil {
+	garbage := garbagePath(l.sys, l.garbage, "orphan", id)
+	if err := durable.RenameIn(l.sys, dir, garbage); err != nil {
 		return err
 	}
 	l.trash.forget(id)
-	return os.RemoveAll(garbage)
+	return l.sys.RemoveAll(garbage)
 }
 
 // Send sends the content of a disk, in the form that Volumes.Receive takes. A disk in the trash first becomes an orphaned
@@ -492,7 +489,7 @@ func (l *Orphans) Send(ctx context.Context, id string, archiver Archiver, send f
 		return err
 	}
 	if !disk.Directory {
-		return SendDisk(ctx, disk.Path, func() error { return nil }, send)
+		return SendDisk(ctx, l.sys, disk.Path, func() error { return nil }, send)
 	}
 
 	scratch, err := CreateScratch(l.root)
@@ -506,7 +503,7 @@ func (l *Orphans) Send(ctx context.Context, id string, archiver Archiver, send f
 	if _, err := copied.Finish(ctx); err != nil {
 		return err
 	}
-	if !hostfs.Exists(disk.Path) { // the copy may lack files
+	if !has(l.sys, disk.Path) { // the copy may lack files
 		return fmt.Errorf("%w: it was deleted meanwhile", ErrOrphan)
 	}
 
@@ -568,17 +565,17 @@ func (l *Orphans) Adopt(ctx context.Context, id, volume string) error {
 
 	// The file keeps its old name until the volume is durable, so a crash cannot lose the data. If a crash leaves both
 	// names, List skips the file.
-	err = l.volumes.install(desired, func(path string) error {
-		if err := os.Link(disk.Path, path); err != nil {
+	err = l.volumes.install(desired, func(sys System, path string) error {
+		if err := sys.Link(disk.Path, path); err != nil {
 			return err
 		}
-		return fitToDesired(path, desired)
+		return fitToDesired(sys, path, desired)
 	})
 	if err != nil {
 		return err
 	}
 
-	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", os.RemoveAll(dir))
+	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", l.sys.RemoveAll(dir))
 	l.volumes.noteRemoval(id)
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -99,12 +100,12 @@ func TestEpochSurvivesPowerCut(t *testing.T) {
 
 func TestSnapshotSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	snapshots := NewSnapshots(disk.Dir, disk.Dir, slog.New(slog.DiscardHandler), func(uint64, []string) {})
-	mustSucceed(t, snapshots.Recover())
+	snapshots := newSnapshots(Linux, disk.Dir, disk.Dir, slog.New(slog.DiscardHandler), func(uint64, []string) {})
+	mustSucceed(t, snapshots.recover())
 
 	_, err := snapshots.Create(t.Context(), "1-1", func(ctx context.Context, dir string) error {
 		mustSucceed(t, os.WriteFile(filepath.Join(dir, MemoryFile), []byte("memory"), 0o600))
-		return new(Manifest).Finalize(ctx, dir)
+		return new(Manifest).Finalize(ctx, vfs.OS, dir)
 	})
 	mustSucceed(t, err)
 	powerCycle(disk)

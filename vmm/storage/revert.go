@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
@@ -74,9 +72,9 @@ func (v *Volumes) stageDir(vm, stage string) string { return filepath.Join(v.Rev
 // Revert gives the volumes of a stopped VM the content of the snapshot in a directory. New volumes, such as those of
 // a clone, are created with it. SettleRevert must follow, also after an error.
 func (v *Volumes) Revert(ctx context.Context, assignment *logv1.Assignment, from *logv1.RestoreFrom, snapshot string) error {
-	needed := hostfs.Usage(filepath.Join(snapshot, DisksDir))
+	needed := hostfs.Usage(v.sys, filepath.Join(snapshot, DisksDir))
 	v.orphans.MakeRoom(needed)
-	if err := CheckFreeSpace(v.root, needed); err != nil {
+	if err := CheckFreeSpace(v.sys, v.root, needed); err != nil {
 		return err
 	}
 
@@ -91,7 +89,7 @@ func (v *Volumes) Revert(ctx context.Context, assignment *logv1.Assignment, from
 			continue
 		}
 
-		load := func(path string) error { return v.loadDisk(ctx, snapshot, mount.Disk, mount.Volume, path) }
+		load := func(_ System, path string) error { return v.loadDisk(ctx, snapshot, mount.Disk, mount.Volume, path) }
 		if err := v.Create(mount.Volume, load); err != nil {
 			return err
 		}
@@ -126,7 +124,7 @@ func (v *Volumes) prepareRevert(
 
 	dir := v.stageDir(assignment.Uid, stagePrepared)
 	v.revertsMu.Lock()
-	err = durable.MkdirAll(dir, 0o700)
+	err = durable.MkdirAllIn(v.sys, dir, 0o700)
 	v.revertsMu.Unlock()
 	if err != nil {
 		return plan, err
@@ -149,7 +147,7 @@ func (v *Volumes) prepareRevert(
 	if err := ctx.Err(); err != nil {
 		return plan, err
 	}
-	return plan, vmdir.WriteJSON(dir, planFile, plan)
+	return plan, vfs.WriteJSON(v.sys, filepath.Join(dir, planFile), plan)
 }
 
 // prepareNextFile durably writes a disk of a snapshot to the path next, and reports whether it differs from the volume.
@@ -162,19 +160,19 @@ func (v *Volumes) prepareNextFile(
 
 	// A smaller file would count as shrunk.
 	present := v.DiskPath(desired.Uid)
-	minSize := max(fileSize(present), v.recordedSize(desired.Uid))
-	if err := padFile(next, minSize); err != nil {
+	minSize := max(fileSize(v.sys, present), v.recordedSize(desired.Uid))
+	if err := padFile(v.sys, next, minSize); err != nil {
 		return false, err
 	}
 
 	// An equal file is not replaced. Otherwise each attempt of a failing start could leave another orphaned disk.
-	if hasSameContent(ctx, present, next) {
+	if hasSameContent(ctx, v.sys, present, next) {
 		return false, nil
 	}
 
 	// The label changes before the file, so that no crash leaves a new file whose mirrors count as equal.
 	if desired.Replication != nil {
-		if err := v.markChanged(ctx, desired.Uid, fileSize(next)); err != nil {
+		if err := v.markChanged(ctx, desired.Uid, fileSize(v.sys, next)); err != nil {
 			return false, err
 		}
 	}
@@ -182,10 +180,16 @@ func (v *Volumes) prepareNextFile(
 }
 
 // markChanged makes the next replication session of a volume compare its whole file with each mirror.
-func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) error {
-	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
-	defer cancel()
-	return blockserver.MarkChanged(ctx, v.dirOf(uid), uint64(size))
+// It waits for the end of the volume's block server.
+func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) (err error) {
+	poll(ctx, v.sys, aloneTimeout, func() bool {
+		err = blockserver.MarkChanged(v.sys, v.dirOf(uid), uint64(size))
+		return !errors.Is(err, blockserver.ErrServed)
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", v.dirOf(uid), errors.Join(err, ctx.Err()))
+	}
+	return nil
 }
 
 func (v *Volumes) planReplacement(desired *logv1.DesiredVolume, assignment *logv1.Assignment, from *logv1.RestoreFrom) replacement {
@@ -195,7 +199,7 @@ func (v *Volumes) planReplacement(desired *logv1.DesiredVolume, assignment *logv
 	return replacement{
 		Volume:        desired.Uid,
 		IsOwn:         desired.Owner != "",
-		WasMissing:    !hostfs.Exists(v.DiskPath(desired.Uid)),
+		WasMissing:    !has(v.sys, v.DiskPath(desired.Uid)),
 		WasReplicated: desired.Replication != nil,
 		Before:        before.deletedAs(from.Deletion),
 	}
@@ -212,7 +216,7 @@ func (v *Volumes) applyRevert(vm string, plan revertPlan, mounts []*logv1.Volume
 	for _, uid := range uids {
 		delete(v.busy, uid)
 	}
-	isHalfDone := err != nil && hostfs.Exists(v.stageDir(vm, stageApplied))
+	isHalfDone := err != nil && has(v.sys, v.stageDir(vm, stageApplied))
 	if isHalfDone {
 		v.blockVolumes(plan)
 	}
@@ -225,7 +229,7 @@ func (v *Volumes) applyRevert(vm string, plan revertPlan, mounts []*logv1.Volume
 // enterApplied decides a prepared revert with one rename. After a crash from then on, SettleRevert moves the other files.
 func (v *Volumes) enterApplied(vm string, plan revertPlan) error {
 	applied := v.stageDir(vm, stageApplied)
-	if err := durable.Rename(v.stageDir(vm, stagePrepared), applied); err != nil {
+	if err := durable.RenameIn(v.sys, v.stageDir(vm, stagePrepared), applied); err != nil {
 		return err
 	}
 	return v.moveNextFiles(applied, plan)
@@ -242,20 +246,20 @@ func (v *Volumes) blockVolumes(plan revertPlan) {
 func (v *Volumes) moveNextFiles(dir string, plan revertPlan) error {
 	for _, file := range plan.Files {
 		next := filepath.Join(dir, file.Volume+nextSuffix)
-		isMoved := !hostfs.Exists(next)
+		isMoved := !has(v.sys, next)
 		if isMoved || !v.exists(file.Volume) {
 			continue
 		}
 
 		// After a crash between the two renames, the volume has no file, and only the second one is repeated.
 		disk := v.DiskPath(file.Volume)
-		if hostfs.Exists(disk) {
+		if has(v.sys, disk) {
 			before := filepath.Join(dir, file.Volume+beforeSuffix)
-			if err := durable.Rename(disk, before); err != nil {
+			if err := durable.RenameIn(v.sys, disk, before); err != nil {
 				return err
 			}
 		}
-		if err := durable.Rename(next, disk); err != nil {
+		if err := durable.RenameIn(v.sys, next, disk); err != nil {
 			return err
 		}
 	}
@@ -272,20 +276,12 @@ func (v *Volumes) unreserveAll(mounts []*logv1.VolumeConfig) {
 var errMirrorsInSync = errors.New("its other copies are still in sync, and dropping them requires a quorum of the servers")
 
 // awaitAlone reserves all volumes as soon as their files may be replaced, and returns their newest desired states.
-func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) ([]*logv1.DesiredVolume, error) {
-	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
-	defer cancel()
-
-	for {
-		desiredVolumes, err := v.reserveAlone(mounts)
-		if !errors.Is(err, errMirrorsInSync) {
-			return desiredVolumes, err
-		}
-
-		if !ctxtime.Sleep(ctx, pollInterval) {
-			return nil, err
-		}
-	}
+func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) (desiredVolumes []*logv1.DesiredVolume, err error) {
+	poll(ctx, v.sys, aloneTimeout, func() bool {
+		desiredVolumes, err = v.reserveAlone(mounts)
+		return !errors.Is(err, errMirrorsInSync)
+	})
+	return desiredVolumes, err
 }
 
 // reserveAlone reserves all volumes and ends their replication sessions, or returns why the file of one can't be replaced now.
@@ -339,27 +335,27 @@ func (v *Volumes) ensureReplaceable(desired *logv1.DesiredVolume) error {
 // installWithoutData creates the directory of a lost volume again. The volume stays missing until it gets a file.
 func (v *Volumes) installWithoutData(desired *logv1.DesiredVolume) error {
 	tmp := v.dirOf(desired.Uid) + tempSuffix
-	defer removeTemporary(tmp)
-	if err := os.Mkdir(tmp, 0o700); err != nil {
+	defer removeTemporary(v.sys, tmp)
+	if err := v.sys.Mkdir(tmp, 0o700); err != nil {
 		return err
 	}
 
 	// The label takes its size from a file, so a blank one exists for a moment.
 	blank := filepath.Join(tmp, volumeDisk)
 	fill := fillZeros(desired)
-	if err := fill(blank); err != nil {
+	if err := fill(v.sys, blank); err != nil {
 		return err
 	}
-	if err := writeMetadata(tmp, desired); err != nil {
+	if err := writeMetadata(v.sys, tmp, desired); err != nil {
 		return err
 	}
-	if err := os.Remove(blank); err != nil {
+	if err := v.sys.Remove(blank); err != nil {
 		return err
 	}
 
 	// As in install, a crash before the rename leaves only tmp, which Recover removes.
-	if err := durable.SyncTree(tmp); err != nil {
+	if err := v.sys.SyncTree(tmp); err != nil {
 		return err
 	}
-	return durable.Rename(tmp, v.dirOf(desired.Uid))
+	return durable.RenameIn(v.sys, tmp, v.dirOf(desired.Uid))
 }

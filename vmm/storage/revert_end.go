@@ -3,13 +3,11 @@ package storage
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // This file commits, keeps and undoes the reverts of revert.go.
@@ -27,7 +25,7 @@ func (v *Volumes) CommitRevert(vm string, index uint64, volumes []OpenVolume) er
 		}
 
 		record.Reverted = revertID(vm, index)
-		if err := vmdir.WriteJSON(v.dirOf(open.Volume), volumeFile, record); err != nil {
+		if err := vfs.WriteJSON(v.sys, filepath.Join(v.dirOf(open.Volume), volumeFile), record); err != nil {
 			return fmt.Errorf("commit the revert of the disk %s: %w", open.Disk, err)
 		}
 	}
@@ -61,17 +59,17 @@ func (v *Volumes) isCommitted(id string, volumes []OpenVolume) (bool, error) {
 // and its volumes get their earlier files back where that is safe. The call must precede Release.
 func (v *Volumes) SettleRevert(vm string) error {
 	root := filepath.Join(v.RevertsDir(), vm)
-	if !hostfs.Exists(root) {
+	if !has(v.sys, root) {
 		return nil
 	}
 
 	for _, stage := range []string{stageApplied, stageUndone, stageKept} {
 		dir := v.stageDir(vm, stage)
-		if !hostfs.Exists(dir) {
+		if !has(v.sys, dir) {
 			continue
 		}
 
-		plan, err := readRevertPlan(dir)
+		plan, err := readRevertPlan(v.sys, dir)
 		if err != nil {
 			return fmt.Errorf("read the plan of a revert: %w", err)
 		}
@@ -79,20 +77,20 @@ func (v *Volumes) SettleRevert(vm string) error {
 			return err
 		}
 	}
-	if err := os.RemoveAll(root); err != nil {
+	if err := v.sys.RemoveAll(root); err != nil {
 		return err
 	}
 
 	v.revertsMu.Lock()
 	defer v.revertsMu.Unlock()
-	_ = os.Remove(v.RevertsDir()) // fails while another VM has a revert
+	_ = v.sys.Remove(v.RevertsDir()) // fails while another VM has a revert
 	return nil
 }
 
 const maxPlanBytes = 1 << 20
 
-func readRevertPlan(dir string) (plan revertPlan, _ error) {
-	content, err := vmdir.ReadFile(filepath.Join(dir, planFile), maxPlanBytes)
+func readRevertPlan(fsys vfs.FS, dir string) (plan revertPlan, _ error) {
+	content, err := vfs.ReadFile(fsys, filepath.Join(dir, planFile), maxPlanBytes)
 	if err != nil {
 		return plan, err
 	}
@@ -108,7 +106,7 @@ func (v *Volumes) settleFiles(vm string, plan revertPlan) error {
 	defer v.mu.Unlock()
 
 	if err := v.runLastStages(vm, plan); err != nil {
-		areFilesFinal := hostfs.Exists(v.stageDir(vm, stageKept))
+		areFilesFinal := has(v.sys, v.stageDir(vm, stageKept))
 		if !areFilesFinal {
 			v.blockVolumes(plan)
 		}
@@ -140,7 +138,7 @@ func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
 		garbage = v.stageDir(vm, stagePrepared)
 	)
 
-	if hostfs.Exists(applied) {
+	if has(v.sys, applied) {
 		if err := v.moveNextFiles(applied, plan); err != nil {
 			return err
 		}
@@ -149,22 +147,22 @@ func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
 		if !isCommitted && v.mayUndo(vm, plan) {
 			outcome = undone
 		}
-		if err := durable.Rename(applied, outcome); err != nil {
+		if err := durable.RenameIn(v.sys, applied, outcome); err != nil {
 			return err
 		}
 	}
 
-	if hostfs.Exists(undone) {
+	if has(v.sys, undone) {
 		if err := v.moveFilesBack(undone, plan); err != nil {
 			return err
 		}
-		return durable.Rename(undone, garbage)
+		return durable.RenameIn(v.sys, undone, garbage)
 	}
 
 	if err := v.orphanReplacedFiles(kept, plan, isCommitted); err != nil {
 		return err
 	}
-	return durable.Rename(kept, garbage)
+	return durable.RenameIn(v.sys, kept, garbage)
 }
 
 // mayUndo reports whether the earlier files can return, because nothing depends on the content of the snapshot yet.
@@ -175,12 +173,12 @@ func (v *Volumes) mayUndo(vm string, plan revertPlan) bool {
 		}
 
 		// A mirror may have caught up, and would then differ from the earlier file.
-		if file.WasReplicated || blockserver.IsReplicated(v.dirOf(file.Volume)) {
+		if file.WasReplicated || blockserver.IsReplicated(v.sys, v.dirOf(file.Volume)) {
 			return false
 		}
 
 		// After a stop, the cluster admits other readers of a read-only volume.
-		for user := range v.open[file.Volume] {
+		for _, user := range v.usersOf(file.Volume) {
 			if user != vm {
 				return false
 			}
@@ -201,23 +199,23 @@ func (v *Volumes) moveFilesBack(dir string, plan revertPlan) error {
 
 func (v *Volumes) moveFileBack(dir string, file replacement) error {
 	disk := v.DiskPath(file.Volume)
-	if file.WasMissing && hostfs.Exists(disk) {
-		return durable.Rename(disk, filepath.Join(dir, file.Volume+nextSuffix))
+	if file.WasMissing && has(v.sys, disk) {
+		return durable.RenameIn(v.sys, disk, filepath.Join(dir, file.Volume+nextSuffix))
 	}
 
 	before := filepath.Join(dir, file.Volume+beforeSuffix)
-	if !hostfs.Exists(before) {
+	if !has(v.sys, before) {
 		return nil
 	}
 
 	// The start may have recorded a larger size. Zeros must not hide that a file had shrunk before.
-	hadShrunk := CheckSize(before, file.Before.FileBytes) != nil
+	hadShrunk := CheckSize(v.sys, before, file.Before.FileBytes) != nil
 	if !hadShrunk {
-		if err := padFile(before, v.recordedSize(file.Volume)); err != nil {
+		if err := padFile(v.sys, before, v.recordedSize(file.Volume)); err != nil {
 			return err
 		}
 	}
-	return durable.Rename(before, disk)
+	return durable.RenameIn(v.sys, before, disk)
 }
 
 // orphanReplacedFiles does the steps of the stage kept. The user has given up the data of own disks, but only
@@ -225,7 +223,7 @@ func (v *Volumes) moveFileBack(dir string, file replacement) error {
 func (v *Volumes) orphanReplacedFiles(dir string, plan revertPlan, isCommitted bool) error {
 	for _, file := range plan.Files {
 		before := filepath.Join(dir, file.Volume+beforeSuffix)
-		if !hostfs.Exists(before) {
+		if !has(v.sys, before) {
 			continue
 		}
 

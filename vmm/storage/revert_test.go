@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -49,9 +50,9 @@ func newRevertScene(t *testing.T, state string) *revertScene {
 
 func (s *revertScene) restartDaemon() {
 	s.copyHost = newCopyHost(s.t, s.state)
-	snapshots := NewSnapshots(s.state, s.state, s.log, nil)
-	s.check(snapshots.Recover())
-	s.check(NewOrphans(s.state, s.state, s.log, s.Volumes, snapshots).Recover())
+	snapshots := newSnapshots(Linux, s.state, s.state, s.log, nil)
+	s.check(snapshots.recover())
+	s.check(newOrphans(Linux, s.state, s.state, s.log, s.Volumes, snapshots).recover())
 }
 
 func (s *revertScene) writeAll(word string) {
@@ -280,7 +281,7 @@ func TestFailingRevertOfCopiesOrphansEachFileOnce(t *testing.T) {
 
 	s.wantAll("saved")
 	s.wantOrphans("data=later", "root=later")
-	if label, err := blockserver.ReadLabel(s.dirOf(s.own.Uid)); len(label.GetLog().GetBitmap()) == 0 {
+	if label, err := blockserver.ReadLabel(vfs.OS, s.dirOf(s.own.Uid)); len(label.GetLog().GetBitmap()) == 0 {
 		t.Errorf("the label %v (%v) does not make the next replication session compare the file", label, err)
 	}
 }

@@ -29,14 +29,13 @@ func (v *Volumes) savedPath(uid string) string {
 
 // listSaved returns the archives that are not empty.
 func (v *Volumes) listSaved() (list []*logv1.OrphanedDisk) {
-	entries, _ := os.ReadDir(v.savedDir()) // the directory exists only after the first copy
+	entries, _ := v.sys.ReadDir(v.savedDir()) // the directory exists only after the first copy
 	for _, entry := range entries {
-		uid, isArchive := strings.CutSuffix(entry.Name(), savedExtension)
+		uid, isArchive := strings.CutSuffix(entry.Name, savedExtension)
 		if !isArchive {
 			continue
 		}
-		info, err := entry.Info()
-		if err != nil || info.Size() == 0 {
+		if fileSize(v.sys, v.savedPath(uid)) == 0 {
 			continue
 		}
 
@@ -47,8 +46,8 @@ func (v *Volumes) listSaved() (list []*logv1.OrphanedDisk) {
 			Disk:       strings.ToValidUTF8(record.Name, "?"),
 			Reason:     "a tar archive with the regions of this copy that another copy's version has replaced",
 			Path:       path,
-			SizeBytes:  uint64(hostfs.Usage(path)),
-			OrphanTime: modTime(path),
+			SizeBytes:  uint64(hostfs.Usage(v.sys, path)),
+			OrphanTime: modTime(v.sys, path),
 		})
 	}
 	return list
@@ -64,16 +63,16 @@ func (v *Volumes) deleteSaved(archive *logv1.OrphanedDisk) error {
 
 	uid := strings.TrimSuffix(archive.Id, savedIDSuffix)
 	if v.exists(uid) {
-		return os.Truncate(archive.Path, 0)
+		return truncate(v.sys, archive.Path, 0)
 	}
-	return os.Remove(archive.Path)
+	return v.sys.Remove(archive.Path)
 }
 
 // removeEmptySaved removes the archive of a deleted copy, if nothing was saved.
 func (v *Volumes) removeEmptySaved(uid string) {
-	info, err := os.Lstat(v.savedPath(uid))
-	if err == nil && info.Size() == 0 {
-		err = os.Remove(v.savedPath(uid))
+	info, err := v.sys.Lstat(v.savedPath(uid))
+	if err == nil && info.Size == 0 {
+		err = v.sys.Remove(v.savedPath(uid))
 	}
 	if !errors.Is(err, os.ErrNotExist) {
 		warnIfError(v.log, "failed to remove the empty archive of a deleted copy", err)

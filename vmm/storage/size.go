@@ -3,9 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"os"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -27,8 +24,8 @@ var ErrShrunk = errors.New("the file is smaller than it was")
 
 // CheckSize returns ErrShrunk if path is a regular file with fewer bytes than were recorded. The caller finds other
 // problems when it opens the file.
-func CheckSize(path string, recorded int64) error {
-	size, isRegular := regularSize(path)
+func CheckSize(fsys vfs.FS, path string, recorded int64) error {
+	size, isRegular := regularSize(fsys, path)
 	if !isRegular || size >= recorded {
 		return nil
 	}
@@ -39,14 +36,14 @@ func CheckSize(path string, recorded int64) error {
 
 // SizeToRecord returns the size of a file that has grown beyond its recorded size, after making that size durable.
 // Otherwise it returns the recorded size, also for a missing file or a directory.
-func SizeToRecord(path string, recorded int64) (int64, error) {
-	size, isRegular := regularSize(path)
+func SizeToRecord(fsys vfs.FS, path string, recorded int64) (int64, error) {
+	size, isRegular := regularSize(fsys, path)
 	if !isRegular || size <= recorded {
 		return recorded, nil
 	}
 
 	// Without the sync, a power cut could take back the growth but not its record, and the file would count as shrunk.
-	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	file, err := fsys.OpenRead(path)
 	if err != nil {
 		return recorded, err
 	}
@@ -64,24 +61,24 @@ func (v *Volumes) CheckSize(uid string) error {
 	if err := v.checkRecordedSize(uid); err != nil {
 		return err
 	}
-	return CheckSize(v.DiskPath(uid), v.recordedSize(uid))
+	return CheckSize(v.sys, v.DiskPath(uid), v.recordedSize(uid))
 }
 
 // recordedSize returns the size in the label of a volume. An unreadable label fails when the volume is opened.
 func (v *Volumes) recordedSize(uid string) int64 {
-	label, _ := blockserver.ReadLabel(v.dirOf(uid))
+	label, _ := blockserver.ReadLabel(v.sys, v.dirOf(uid))
 	return int64(label.GetSizeBytes())
 }
 
 // checkRecordedSize returns ErrShrunk, with the remedies, if the only file with a volume's data is smaller than it was.
 func (v *Volumes) checkRecordedSize(uid string) error {
-	shrunk := CheckSize(v.DiskPath(uid), v.recordedSize(uid))
+	shrunk := CheckSize(v.sys, v.DiskPath(uid), v.recordedSize(uid))
 	if shrunk == nil || v.hasHadServer(uid) {
 		return nil
 	}
 
 	record, err := v.readRecord(uid)
-	if err != nil || blockserver.IsReplicated(v.dirOf(uid)) {
+	if err != nil || blockserver.IsReplicated(v.sys, v.dirOf(uid)) {
 		return shrunk
 	}
 	if record.Owner != "" {
@@ -94,7 +91,7 @@ func (v *Volumes) checkRecordedSize(uid string) error {
 
 // hasHadServer reports whether block servers have taken a volume over. They record its size, and fill a shrunk copy again.
 func (v *Volumes) hasHadServer(uid string) bool {
-	label, _ := blockserver.ReadLabel(v.dirOf(uid))
+	label, _ := blockserver.ReadLabel(v.sys, v.dirOf(uid))
 	return label.GetSession() != nil || label.GetPartial()
 }
 
@@ -105,7 +102,7 @@ func (v *Volumes) recordSize(desired *logv1.DesiredVolume) error {
 	}
 
 	recorded := v.recordedSize(desired.Uid)
-	size, err := SizeToRecord(v.DiskPath(desired.Uid), recorded)
+	size, err := SizeToRecord(v.sys, v.DiskPath(desired.Uid), recorded)
 	if err != nil || size == recorded {
 		return err
 	}
@@ -118,7 +115,7 @@ func (v *Volumes) recordSize(desired *logv1.DesiredVolume) error {
 }
 
 func (v *Volumes) storeSize(uid string, size int64) error {
-	return blockserver.UpdateLabel(vfs.OS, v.dirOf(uid), func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+	return blockserver.UpdateLabel(v.sys, v.dirOf(uid), func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		label.SizeBytes = uint64(size)
 		return label, nil
 	})
@@ -134,7 +131,7 @@ func (v *Volumes) keepIfShrunk(desired *logv1.DesiredVolume) error {
 	}
 
 	path := v.DiskPath(desired.Uid)
-	if hostfs.Usage(path) == 0 {
+	if hostfs.Usage(v.sys, path) == 0 {
 		return nil
 	}
 	return v.orphans.Add(path, v.orphanOf(desired.Uid, "the volume was deleted"))
@@ -144,7 +141,7 @@ func (v *Volumes) keepIfShrunk(desired *logv1.DesiredVolume) error {
 func (l *Orphans) checkSize(disk *logv1.OrphanedDisk, dir string) error {
 	isVolume := dir == l.volumes.dirOf(disk.Id)
 	if isVolume {
-		return CheckSize(disk.Path, l.volumes.recordedSize(disk.Id))
+		return CheckSize(l.sys, disk.Path, l.volumes.recordedSize(disk.Id))
 	}
-	return CheckSize(disk.Path, readOrphan(dir).FileBytes)
+	return CheckSize(l.sys, disk.Path, readOrphan(l.sys, dir).FileBytes)
 }

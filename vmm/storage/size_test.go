@@ -54,8 +54,8 @@ func (s *volumeFixture) orphans() *Orphans {
 	s.t.Helper()
 	state := filepath.Dir(s.root)
 	log := slog.New(slog.DiscardHandler)
-	left := NewOrphans(state, s.garbage, log, s.Volumes, NewSnapshots(state, s.garbage, log, nil))
-	if err := left.Recover(); err != nil {
+	left := newOrphans(Linux, state, s.garbage, log, s.Volumes, newSnapshots(Linux, state, s.garbage, log, nil))
+	if err := left.recover(); err != nil {
 		s.t.Fatal(err)
 	}
 	return left
@@ -124,7 +124,7 @@ func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	resize(t, s.DiskPath(desired.Uid), 1<<20)
 	desired.Replication = &logv1.DesiredReplication{Writer: true}
 	s.wantShrunk(desired, 1<<20)
-	if blockserver.IsReplicated(s.dirOf(desired.Uid)) {
+	if blockserver.IsReplicated(vfs.OS, s.dirOf(desired.Uid)) {
 		t.Error("the volume has got a key")
 	}
 }

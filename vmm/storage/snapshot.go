@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -24,6 +26,7 @@ import (
 // A snapshot is written while the guest is paused, and renamed once it is durable. The daemon
 // removes .new directories when it starts.
 type Snapshots struct {
+	sys           System
 	root, garbage string
 	log           *slog.Logger
 	onKept        func(revision uint64, missing []string)
@@ -34,10 +37,9 @@ type Snapshots struct {
 	unconfirmed uint64                        // revision of a list to confirm once the unwanted snapshots in progress have ended
 }
 
-// NewSnapshots returns the snapshots below the directory state. onKept is called when a keep list has
-// been applied, with its revision and those of its snapshots that are missing.
-func NewSnapshots(state, garbage string, log *slog.Logger, onKept func(revision uint64, missing []string)) *Snapshots {
+func newSnapshots(sys System, state, garbage string, log *slog.Logger, onKept func(revision uint64, missing []string)) *Snapshots {
 	return &Snapshots{
+		sys:        sys,
 		root:       filepath.Join(state, "snapshots"),
 		garbage:    garbage,
 		log:        log,
@@ -46,14 +48,14 @@ func NewSnapshots(state, garbage string, log *slog.Logger, onKept func(revision 
 	}
 }
 
-// Recover creates the directory of snapshots, and removes the incomplete ones of an earlier daemon.
-func (s *Snapshots) Recover() error {
-	incomplete, err := filepath.Glob(filepath.Join(s.root, "*"+tempSuffix))
+// recover creates the directory of snapshots, and removes the incomplete ones of an earlier daemon.
+func (s *Snapshots) recover() error {
+	incomplete, err := listTemporary(s.sys, s.root)
 	for _, dir := range incomplete {
-		err = errors.Join(err, os.RemoveAll(dir))
+		err = errors.Join(err, s.sys.RemoveAll(dir))
 	}
 	warnIfError(s.log, "failed to remove incomplete snapshots", err)
-	return durable.MkdirAll(s.root, 0o700)
+	return durable.MkdirAllIn(s.sys, s.root, 0o700)
 }
 
 // Dir returns the directory of a snapshot.
@@ -64,7 +66,7 @@ func (s *Snapshots) Exists(uid string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	_, err := os.Lstat(s.Dir(uid))
+	_, err := s.sys.Lstat(s.Dir(uid))
 	return s.inProgress[uid] != nil || !errors.Is(err, os.ErrNotExist)
 }
 
@@ -81,21 +83,21 @@ func (s *Snapshots) Create(ctx context.Context, uid string, fill func(ctx contex
 	defer s.unregister(uid)
 
 	tmp := s.Dir(uid) + tempSuffix
-	defer removeTemporary(tmp)
+	defer removeTemporary(s.sys, tmp)
 	if err := s.write(ctx, tmp, uid, fill); err != nil {
 		return nil, WrapDiskFull(err, ErrSnapshotFull)
 	}
 
-	_, image, err := ReadManifest(s.Dir(uid))
+	_, image, err := ReadManifest(s.sys, s.Dir(uid))
 	return image, err
 }
 
 // write fills the directory tmp, and makes it a snapshot. A crash before the commit leaves only tmp, which Recover removes.
 func (s *Snapshots) write(ctx context.Context, tmp, uid string, fill func(ctx context.Context, dir string) error) error {
-	if err := os.RemoveAll(tmp); err != nil {
+	if err := s.sys.RemoveAll(tmp); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(tmp, 0o700); err != nil {
+	if err := s.sys.Mkdir(tmp, 0o700); err != nil {
 		return err
 	}
 	if err := fill(ctx, tmp); err != nil {
@@ -103,7 +105,7 @@ func (s *Snapshots) write(ctx context.Context, tmp, uid string, fill func(ctx co
 	}
 
 	// Without the sync, a power cut could leave a snapshot that has its name, but not its data.
-	if err := durable.SyncTree(tmp); err != nil {
+	if err := s.sys.SyncTree(tmp); err != nil {
 		return err
 	}
 	return s.commit(tmp, uid)
@@ -135,9 +137,9 @@ func (s *Snapshots) unregister(uid string) {
 // reportKept confirms the newest keep list. If an unwanted snapshot is in progress, it is cancelled
 // and the confirmation waits. The caller holds the lock.
 func (s *Snapshots) reportKept() {
-	for uid, cancel := range s.inProgress {
+	for _, uid := range slices.Sorted(maps.Keys(s.inProgress)) {
 		if s.isDropped(uid) {
-			cancel()
+			s.inProgress[uid]()
 			return
 		}
 	}
@@ -151,7 +153,7 @@ func (s *Snapshots) reportKept() {
 // missing returns the snapshots of a list that have no manifest on this host.
 func (s *Snapshots) missing(keep *vmm.KeepList) (uids []string) {
 	for _, uid := range keep.UIDs {
-		_, err := os.Lstat(filepath.Join(s.Dir(uid), ManifestName))
+		_, err := s.sys.Lstat(filepath.Join(s.Dir(uid), ManifestName))
 		if errors.Is(err, os.ErrNotExist) {
 			uids = append(uids, uid)
 		}
@@ -168,10 +170,10 @@ func (s *Snapshots) commit(tmp, uid string) error {
 	}
 
 	dir := s.Dir(uid)
-	if err := os.RemoveAll(dir); err != nil { // a leftover without a manifest
+	if err := s.sys.RemoveAll(dir); err != nil { // a leftover without a manifest
 		return err
 	}
-	return durable.Rename(tmp, dir)
+	return durable.RenameIn(s.sys, tmp, dir)
 }
 
 // Reconcile removes the snapshots that a list does not keep, and then confirms the list with onKept. After a failure, it
@@ -181,13 +183,13 @@ func (s *Snapshots) Reconcile(keep *vmm.KeepList) {
 	defer s.mu.Unlock()
 	s.keep = keep
 
-	entries, err := os.ReadDir(s.root)
+	entries, err := s.sys.ReadDir(s.root)
 	if err != nil {
 		warnIfError(s.log, "failed to list the snapshots", err)
 		return
 	}
 	for _, entry := range entries {
-		uid := entry.Name()
+		uid := entry.Name
 		if isTemporary(uid) || keep.Wants(uid) {
 			continue
 		}
@@ -204,9 +206,9 @@ func (s *Snapshots) Reconcile(keep *vmm.KeepList) {
 
 // remove atomically removes a snapshot.
 func (s *Snapshots) remove(uid string) error {
-	garbage := garbagePath(s.garbage, "snapshot", uid)
-	if err := durable.Rename(s.Dir(uid), garbage); err != nil {
+	garbage := garbagePath(s.sys, s.garbage, "snapshot", uid)
+	if err := durable.RenameIn(s.sys, s.Dir(uid), garbage); err != nil {
 		return err
 	}
-	return os.RemoveAll(garbage)
+	return s.sys.RemoveAll(garbage)
 }

@@ -3,23 +3,22 @@ package storage
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // SaveDisks copies the volumes of a paused guest into the directory of a snapshot. Of several copies, the writer's
 // has each write.
 func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []OpenVolume) error {
-	if err := os.MkdirAll(filepath.Join(snapshot, DisksDir), 0o700); err != nil {
+	if err := v.sys.Mkdir(filepath.Join(snapshot, DisksDir), 0o700); err != nil {
 		return err
 	}
 
 	for _, open := range volumes {
-		if err := hostfs.CopyFile(ctx, v.DiskPath(open.Volume), DiskPath(snapshot, open.Disk)); err != nil {
+		if err := hostfs.CopyFile(ctx, v.sys, v.DiskPath(open.Volume), DiskPath(snapshot, open.Disk)); err != nil {
 			return fmt.Errorf("save the disk %s: %w", open.Disk, err)
 		}
 	}
@@ -30,25 +29,25 @@ func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []Open
 // may have grown since the snapshot.
 func (v *Volumes) loadDisk(ctx context.Context, snapshot, disk string, desired *logv1.DesiredVolume, path string) error {
 	saved := DiskPath(snapshot, disk)
-	if !hostfs.Exists(saved) {
+	if !has(v.sys, saved) {
 		return fmt.Errorf("the snapshot does not contain the disk %s of the VM", disk)
 	}
 	size := desiredBytes(desired)
-	if err := copyRaw(ctx, saved, path, size); err != nil {
+	if err := copyRaw(ctx, v.sys, saved, path, size); err != nil {
 		return fmt.Errorf("copy the disk %s: %w", disk, err)
 	}
 
-	if desired.Replication != nil && fileSize(path) > size { // the other copies would lack the rest
-		return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", disk, fileSize(path), desired.SizeMib)
+	if desired.Replication != nil && fileSize(v.sys, path) > size { // the other copies would lack the rest
+		return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", disk, fileSize(v.sys, path), desired.SizeMib)
 	}
 
 	// The file gets the name of the volume by a rename, which must not survive a power cut without the data.
-	return durable.SyncFile(path)
+	return v.sys.SyncTree(path)
 }
 
-func copyRaw(ctx context.Context, from, to string, size int64) error {
-	if err := hostfs.CopyFile(ctx, from, to); err != nil {
+func copyRaw(ctx context.Context, fsys vfs.FS, from, to string, size int64) error {
+	if err := hostfs.CopyFile(ctx, fsys, from, to); err != nil {
 		return err
 	}
-	return os.Truncate(to, max(size, fileSize(to)))
+	return truncate(fsys, to, max(size, fileSize(fsys, to)))
 }

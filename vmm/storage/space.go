@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // WrapDiskFull wraps err in sentinel if it is an out-of-space error.
@@ -24,12 +25,12 @@ func isOutOfSpace(err error) bool {
 // diskSpace describes a file system, in bytes. free is how much an unprivileged user can still fill.
 type diskSpace struct{ free, size int64 }
 
-func measureSpace(dir string) (diskSpace, error) {
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
-		return diskSpace{}, fmt.Errorf("measure the free space of %s: %w", dir, err)
+func measureSpace(fsys vfs.FS, dir string) (diskSpace, error) {
+	space, err := fsys.Space(dir)
+	if err != nil {
+		return diskSpace{}, fmt.Errorf("measure the free space: %w", err)
 	}
-	return diskSpace{free: int64(stat.Bavail) * stat.Bsize, size: int64(stat.Blocks) * stat.Bsize}, nil
+	return diskSpace{free: space.Free, size: space.Size}, nil
 }
 
 // threshold is the free space below which a host takes no new VMs: a twentieth of the disk, and at most 4 GiB.
@@ -39,8 +40,8 @@ func (s diskSpace) threshold() int64 { return min(s.size/20, 4<<30) }
 func (s diskSpace) enough() int64 { return s.threshold() * 3 / 2 }
 
 // SpareBytes returns how much of the free space at dir one temporary copy may take: a quarter, and nothing that guests may need.
-func SpareBytes(dir string) (int64, error) {
-	space, err := measureSpace(dir)
+func SpareBytes(fsys vfs.FS, dir string) (int64, error) {
+	space, err := measureSpace(fsys, dir)
 	return max(min(space.free/4, space.free-space.enough()), 0), err
 }
 
@@ -48,8 +49,8 @@ func SpareBytes(dir string) (int64, error) {
 const margin = 16 << 20
 
 // CheckFreeSpace returns an error that wraps ErrSnapshotFull, unless dir's file system has need bytes free, plus the margin.
-func CheckFreeSpace(dir string, need int64) error {
-	space, err := measureSpace(dir)
+func CheckFreeSpace(fsys vfs.FS, dir string, need int64) error {
+	space, err := measureSpace(fsys, dir)
 	if err != nil {
 		return err
 	}
@@ -63,8 +64,8 @@ func CheckFreeSpace(dir string, need int64) error {
 // MeasureShortage returns nil if dir's file system has enough free space. An existing shortage ends
 // only at 1.5 times the threshold, so that a host at the limit doesn't flap. before is the previous result, which
 // stays if the file system can't be examined.
-func MeasureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage {
-	space, err := measureSpace(dir)
+func MeasureShortage(fsys vfs.FS, dir string, before *logv1.DiskShortage) *logv1.DiskShortage {
+	space, err := measureSpace(fsys, dir)
 	if err != nil {
 		return before
 	}
@@ -98,7 +99,7 @@ func (v *Volumes) CheckSpace(bytes int64) error {
 // checkSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.
 // The disks that may leave the trash early count as free, and are purged only when the file really fills.
 func (v *Volumes) checkSpace(bytes int64) error {
-	space, err := measureSpace(v.root)
+	space, err := measureSpace(v.sys, v.root)
 	if err != nil {
 		return err
 	}

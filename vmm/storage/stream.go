@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -84,16 +85,19 @@ type RawDisk interface {
 }
 
 // SparseFile is a raw disk in a local file, whose holes a reader can skip.
-type SparseFile struct{ *os.File }
+type SparseFile struct{ vfs.File }
+
+// Sparse returns a file of Linux as a SparseFile.
+func Sparse(file *os.File) SparseFile { return SparseFile{vfs.OSFile{File: file}} }
 
 // SkipHole returns the offset of the disk file's next data, or of its end if only a hole follows. It skips
 // nothing if the file system can't find holes.
 func (f SparseFile) SkipHole(offset int64) (int64, error) {
-	dataOffset, err := f.Seek(offset, unix.SEEK_DATA)
+	dataOffset, err := f.NextData(offset)
 	if errors.Is(err, unix.ENXIO) {
 		// If the file has shrunk, the caller's read at its end fails.
-		end, err := f.Seek(0, io.SeekEnd)
-		return max(offset, end), err
+		info, err := f.Info()
+		return max(offset, info.Size), err
 	}
 	if err != nil {
 		return offset, nil
@@ -110,11 +114,7 @@ func SendRaw(ctx context.Context, disk RawDisk, size int64, send func(*logv1.Vol
 	return send(sum.endMessage())
 }
 
-// sendFile sends a file's header and chunks. The caller sends the end message.
-func sendFile(ctx context.Context, file *os.File, header *logv1.VolumeHeader, send sendFunc) (*chunkSum, error) {
-	return sendContent(ctx, SparseFile{file}, header, send)
-}
-
+// sendContent sends the header and the chunks of a disk. The caller sends the end message.
 func sendContent(ctx context.Context, disk RawDisk, header *logv1.VolumeHeader, send sendFunc) (*chunkSum, error) {
 	if err := send(headerPart(header)); err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func eachChunk(ctx context.Context, disk RawDisk, size int64, yield func(*logv1.
 
 // receiveChunks truncates a file to size, writes the incoming chunks and verifies their checksum. No
 // chunk may extend beyond the offset limit. The caller syncs the file.
-func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
+func receiveChunks(file vfs.File, size, limit uint64, next nextFunc) error {
 	if err := file.Truncate(int64(size)); err != nil {
 		return err
 	}
@@ -257,19 +257,19 @@ func checkChunk(chunk *logv1.VolumeChunk, start, limit uint64) error {
 
 // SendDisk sends the disk image at path. verify is called after the last chunk, and returns an error if
 // a VM may have written to the disk in the meantime. The stream then has no end message.
-func SendDisk(ctx context.Context, path string, verify func() error, send func(*logv1.VolumeData) error) error {
-	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
+func SendDisk(ctx context.Context, fsys vfs.FS, path string, verify func() error, send func(*logv1.VolumeData) error) error {
+	file, err := fsys.OpenRead(path)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
 	defer file.Close()
 
-	before, err := file.Stat()
+	before, err := file.Info()
 	if err != nil {
 		return err
 	}
 
-	sum, err := sendFile(ctx, file, rawHeader(before.Size()), send)
+	sum, err := sendContent(ctx, SparseFile{file}, rawHeader(before.Size), send)
 	if err != nil {
 		return err
 	}
@@ -278,8 +278,9 @@ func SendDisk(ctx context.Context, path string, verify func() error, send func(*
 	if err := verify(); err != nil {
 		return err
 	}
-	after, err := os.Lstat(path)
-	if err != nil || wasModified(before, after) {
+	after, err := fsys.Lstat(path)
+	isModified := after.Size != before.Size || !after.ModTime.Equal(before.ModTime)
+	if err != nil || isModified {
 		return errors.Join(ErrWritten, err)
 	}
 	return send(sum.endMessage())

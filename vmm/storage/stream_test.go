@@ -21,7 +21,7 @@ func TestFileThatShrinksIsNotSentWithZeros(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	err = SendRaw(t.Context(), SparseFile{file}, int64(size), func(*logv1.VolumeData) error { return file.Truncate(0) })
+	err = SendRaw(t.Context(), Sparse(file), int64(size), func(*logv1.VolumeData) error { return file.Truncate(0) })
 	if !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("the result is %v", err)
 	}

@@ -16,7 +16,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -113,7 +113,7 @@ func (v *Volumes) keepInTrash(desired *logv1.DesiredVolume) error {
 
 	// isStaleRemoval has confirmed that an arriving copy has never been the volume.
 	isLeftOfFailedMove := desired.Arriving && desired.Deletion.GetDisposable()
-	if isPurged || isLeftOfFailedMove || isEmpty(path) {
+	if isPurged || isLeftOfFailedMove || isEmpty(v.sys, path) {
 		return nil
 	}
 
@@ -128,7 +128,7 @@ func (l *Orphans) addToTrash(path string, orphan Orphan) error {
 	err := l.Add(path, orphan)
 	if isOutOfSpace(err) && orphan.Expiry.mayPurgeEarly() {
 		l.log.Warn("a deleted disk skips the trash, because the disk of the host is full", "vm", orphan.VM, "disk", orphan.Disk)
-		orphan.Bytes = hostfs.Usage(path)
+		orphan.Bytes = hostfs.Usage(l.sys, path)
 		l.recordPurge([]trashedDisk{{Orphan: orphan}})
 		return nil
 	}
@@ -136,34 +136,38 @@ func (l *Orphans) addToTrash(path string, orphan Orphan) error {
 }
 
 // isEmpty reports whether a path is certainly missing, a file of holes, or a directory without entries.
-func isEmpty(path string) bool {
-	info, err := os.Lstat(path)
+func isEmpty(fsys vfs.FS, path string) bool {
+	info, err := fsys.Lstat(path)
 	if err != nil {
 		return errors.Is(err, os.ErrNotExist)
 	}
-	if info.IsDir() {
-		entries, err := os.ReadDir(path)
+	if info.IsDir {
+		entries, err := fsys.ReadDir(path)
 		return err == nil && len(entries) == 0
 	}
 
 	// The number of blocks would not do, because ZFS counts recent writes only later.
-	hasOnlyHoles := false
-	_ = checkFile(path, func(file *os.File) error {
-		offset, err := SparseFile{file}.SkipHole(0)
-		hasOnlyHoles = err == nil && offset >= info.Size()
-		return nil
-	})
-	return hasOnlyHoles
+	file, err := fsys.OpenRead(path)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+
+	offset, err := SparseFile{file}.SkipHole(0)
+	return err == nil && offset >= info.Size
 }
 
 // trashedDisk is a disk in the trash.
 type trashedDisk struct {
 	Orphan
 	id       string
-	storedAt time.Time // has the monotonic clock
+	storedAt time.Duration // by System.Uptime
 }
 
-func (d trashedDisk) remaining() time.Duration { return d.Expiry.Remaining - time.Since(d.storedAt) }
+// end returns the uptime at which the period of a disk ends.
+func (d trashedDisk) end() time.Duration { return d.storedAt + d.Expiry.Remaining }
+
+func (d trashedDisk) remaining(now time.Duration) time.Duration { return d.end() - now }
 
 // trashIndex has the disks whose periods run. No other lock is taken while its own is held.
 type trashIndex struct {
@@ -172,10 +176,10 @@ type trashIndex struct {
 	purges []purgeRecord // the oldest first
 }
 
-func (t *trashIndex) put(id string, orphan Orphan) {
+func (t *trashIndex) put(id string, orphan Orphan, now time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.disks[id] = trashedDisk{Orphan: orphan, id: id, storedAt: time.Now()}
+	t.disks[id] = trashedDisk{Orphan: orphan, id: id, storedAt: now}
 }
 
 func (t *trashIndex) get(id string) (trashedDisk, bool) {
@@ -194,7 +198,7 @@ func (t *trashIndex) forget(id string) {
 func (t *trashIndex) all() []trashedDisk {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Collect(maps.Values(t.disks))
+	return slices.SortedFunc(maps.Values(t.disks), func(a, b trashedDisk) int { return cmp.Compare(a.id, b.id) })
 }
 
 // protectedBytes returns the space of the disks that keep their whole period.
@@ -210,10 +214,10 @@ func (t *trashIndex) protectedBytes() (bytes int64) {
 // loadTrash continues the periods of an earlier daemon. A disk with a damaged description has none, and is listed as orphaned.
 func (l *Orphans) loadTrash() error {
 	l.loadPurges()
-	entries, err := os.ReadDir(l.trashDir)
+	entries, err := l.sys.ReadDir(l.trashDir)
 	for _, entry := range entries {
-		if orphan := readOrphan(filepath.Join(l.trashDir, entry.Name())); orphan.Expiry != nil {
-			l.trash.put(entry.Name(), orphan)
+		if orphan := readOrphan(l.sys, filepath.Join(l.trashDir, entry.Name)); orphan.Expiry != nil {
+			l.trash.put(entry.Name, orphan, l.sys.Uptime())
 		}
 	}
 	return err
@@ -226,9 +230,10 @@ func (l *Orphans) TrashDir() string { return l.trashDir }
 // that the host reports. Call it every few seconds, and before a shortage is reported.
 func (l *Orphans) SweepTrash(hasShortage bool) {
 	for _, disk := range l.trash.all() {
-		if disk.remaining() <= 0 {
+		now := l.sys.Uptime()
+		if disk.remaining(now) <= 0 {
 			l.purge(disk, "its period has ended")
-		} else if time.Since(disk.storedAt) >= storeInterval {
+		} else if now-disk.storedAt >= storeInterval {
 			l.storeRemaining(disk)
 		}
 	}
@@ -244,11 +249,12 @@ func (l *Orphans) storeRemaining(disk trashedDisk) {
 	}
 
 	expiry := *disk.Expiry // the index shares the old one with its readers
-	expiry.Remaining = disk.remaining()
+	now := l.sys.Uptime()
+	expiry.Remaining = disk.remaining(now)
 	disk.Expiry = &expiry
-	l.trash.put(disk.id, disk.Orphan)
+	l.trash.put(disk.id, disk.Orphan, now)
 	dir := filepath.Join(l.trashDir, disk.id)
-	warnIfError(l.log, "failed to store the period of a disk in the trash", vmdir.WriteJSON(dir, orphanFile, disk.Orphan))
+	warnIfError(l.log, "failed to store the period of a disk in the trash", vfs.WriteJSON(l.sys, filepath.Join(dir, orphanFile), disk.Orphan))
 }
 
 // purge deletes a disk if it is still in the trash, and reports whether that has succeeded.
@@ -258,7 +264,7 @@ func (l *Orphans) purge(disk trashedDisk, why string) bool {
 
 	// An admin may be reading the file with a hypervisor.
 	dir := filepath.Join(l.trashDir, disk.id)
-	if _, isInTrash := l.trash.get(disk.id); !isInTrash || CheckDisksUnlocked(filepath.Join(dir, orphanData)) != nil {
+	if _, isInTrash := l.trash.get(disk.id); !isInTrash || CheckDisksUnlocked(l.sys, filepath.Join(dir, orphanData)) != nil {
 		return false
 	}
 
@@ -280,7 +286,7 @@ func (l *Orphans) takeFromTrash(disk *logv1.OrphanedDisk, dir string) (string, e
 
 	l.trash.forget(disk.Id)
 	kept := filepath.Join(l.root, disk.Id)
-	if err := durable.Rename(dir, kept); err != nil {
+	if err := durable.RenameIn(l.sys, dir, kept); err != nil {
 		return "", fmt.Errorf("take the disk out of the trash: %w", err)
 	}
 	disk.Path = filepath.Join(kept, orphanData)

@@ -2,16 +2,16 @@ package storage
 
 import (
 	"cmp"
-	"crypto/rand"
+	"encoding/base32"
 	"encoding/json"
+	"io"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -57,9 +57,8 @@ func (e *Expiry) mayPurgeEarly() bool { return e.purgeRank() != rankProtected }
 // inPurgeOrder returns those of some disks that may go early, in the order in which they do. It reuses the slice.
 func inPurgeOrder(disks []trashedDisk) []trashedDisk {
 	disks = slices.DeleteFunc(disks, func(disk trashedDisk) bool { return !disk.Expiry.mayPurgeEarly() })
-	end := func(disk trashedDisk) time.Time { return disk.storedAt.Add(disk.Expiry.Remaining) }
 	slices.SortFunc(disks, func(a, b trashedDisk) int {
-		return cmp.Or(cmp.Compare(a.Expiry.purgeRank(), b.Expiry.purgeRank()), end(a).Compare(end(b)))
+		return cmp.Or(cmp.Compare(a.Expiry.purgeRank(), b.Expiry.purgeRank()), cmp.Compare(a.end(), b.end()))
 	})
 	return disks
 }
@@ -118,7 +117,7 @@ func (l *Orphans) makeRoom(bytes int64, hasShortage bool) {
 	l.measureTrash()
 
 	// The space is measured only once, because Btrfs and ZFS free that of a file some time after its deletion.
-	space, err := measureSpace(l.trashDir)
+	space, err := measureSpace(l.sys, l.trashDir)
 	if err != nil {
 		return
 	}
@@ -130,7 +129,7 @@ func (l *Orphans) makeRoom(bytes int64, hasShortage bool) {
 
 	// A disk that an admin is reading can't be purged, so it must not make a goal seem reachable.
 	isLocked := func(disk trashedDisk) bool {
-		return CheckDisksUnlocked(filepath.Join(l.trashDir, disk.id, orphanData)) != nil
+		return CheckDisksUnlocked(l.sys, filepath.Join(l.trashDir, disk.id, orphanData)) != nil
 	}
 
 	var purged []trashedDisk
@@ -148,7 +147,7 @@ func (l *Orphans) makeRoom(bytes int64, hasShortage bool) {
 func (l *Orphans) measureTrash() {
 	for _, disk := range l.trash.all() {
 		if disk.Bytes == unmeasured {
-			disk.Bytes = hostfs.Usage(filepath.Join(l.trashDir, disk.id, orphanData))
+			disk.Bytes = hostfs.Usage(l.sys, filepath.Join(l.trashDir, disk.id, orphanData))
 			l.storeRemaining(disk)
 		}
 	}
@@ -156,7 +155,7 @@ func (l *Orphans) measureTrash() {
 
 // ForecastTrash returns the uids of the volumes that would be purged at once, if they got these desired states now.
 func (l *Orphans) ForecastTrash(volumes []*logv1.DesiredVolume, hasShortage bool) (purgedUIDs []string, _ error) {
-	space, err := measureSpace(l.trashDir)
+	space, err := measureSpace(l.sys, l.trashDir)
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +166,11 @@ func (l *Orphans) ForecastTrash(volumes []*logv1.DesiredVolume, hasShortage bool
 
 	var added []trashedDisk
 	for _, desired := range volumes {
-		if !l.volumes.Has(desired.Uid) || isEmpty(l.volumes.DiskPath(desired.Uid)) {
+		if !l.volumes.Has(desired.Uid) || isEmpty(l.sys, l.volumes.DiskPath(desired.Uid)) {
 			continue
 		}
-		orphan := Orphan{UID: desired.Uid, Bytes: hostfs.Usage(l.volumes.DiskPath(desired.Uid))}
-		added = append(added, trashedDisk{Orphan: orphan.deletedAs(desired.Deletion), storedAt: time.Now()})
+		orphan := Orphan{UID: desired.Uid, Bytes: hostfs.Usage(l.sys, l.volumes.DiskPath(desired.Uid))}
+		added = append(added, trashedDisk{Orphan: orphan.deletedAs(desired.Deletion), storedAt: l.sys.Uptime()})
 	}
 
 	// Without space for their descriptions, the disks skip the trash.
@@ -207,7 +206,9 @@ type purgeRecord struct {
 
 // recordPurge notes that some disks, of which the last is the most valuable, have gone early.
 func (l *Orphans) recordPurge(disks []trashedDisk) {
-	purge := purgeRecord{ID: rand.Text(), Count: uint32(len(disks)), Bytes: sumBytes(disks)}
+	var id [16]byte
+	_, _ = io.ReadFull(l.sys.Random(), id[:]) // never fails
+	purge := purgeRecord{ID: base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(id[:]), Count: uint32(len(disks)), Bytes: sumBytes(disks)}
 	for _, disk := range slices.Backward(disks[max(len(disks)-maxPurgeNames, 0):]) {
 		name := strings.ToValidUTF8(path.Join(disk.VM, disk.Disk), "?")
 		if disk.Expiry.Spare || disk.isOutdated() {
@@ -220,11 +221,11 @@ func (l *Orphans) recordPurge(disks []trashedDisk) {
 	defer l.trash.mu.Unlock()
 	purges := append(l.trash.purges, purge)
 	l.trash.purges = purges[max(len(purges)-maxPurges, 0):]
-	warnIfError(l.log, "failed to store a purge of the trash", vmdir.WriteJSON(filepath.Dir(l.trashDir), purgesFile, l.trash.purges))
+	warnIfError(l.log, "failed to store a purge of the trash", vfs.WriteJSON(l.sys, filepath.Join(filepath.Dir(l.trashDir), purgesFile), l.trash.purges))
 }
 
 func (l *Orphans) loadPurges() {
-	content, err := vmdir.ReadFile(filepath.Join(filepath.Dir(l.trashDir), purgesFile), maxRecordBytes)
+	content, err := vfs.ReadFile(l.sys, filepath.Join(filepath.Dir(l.trashDir), purgesFile), maxRecordBytes)
 	if err != nil { // most hosts have never purged a disk
 		return
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -42,7 +43,7 @@ var trashContent = bytes.Repeat([]byte("data"), 1<<20)
 func (h copyHost) createFilled(uid string) {
 	h.t.Helper()
 	desired := desiredVolume(uid, 4, rawFormat)
-	h.check(h.Create(desired, func(path string) error { return os.WriteFile(path, trashContent, 0o600) }))
+	h.check(h.Create(desired, func(_ System, path string) error { return os.WriteFile(path, trashContent, 0o600) }))
 }
 
 // delete tells the host to delete a volume, and returns its report, which is nil if the volume is gone.
@@ -162,7 +163,7 @@ func onSmallDisk(t *testing.T) (h copyHost, leaveFree func(bytes int64)) {
 
 	h = newCopyHost(t, dir)
 	return h, func(bytes int64) {
-		space, err := measureSpace(dir)
+		space, err := measureSpace(vfs.OS, dir)
 		h.check(err)
 		filler, err := os.CreateTemp(dir, "filler")
 		h.check(err)
@@ -182,7 +183,7 @@ func TestShortagePurgesLeastValuableDisksFirst(t *testing.T) {
 		leaveFree(1 << 20)
 		h.wantKept(want...)
 	}
-	if MeasureShortage(h.state, nil) == nil {
+	if MeasureShortage(vfs.OS, h.state, nil) == nil {
 		t.Error("the host has no shortage, although it keeps the inferred deletion")
 	}
 	if err := h.checkSpace(2 << 20); !strings.Contains(fmt.Sprint(err), "the trash keeps 4 MiB") {
@@ -284,7 +285,7 @@ func TestCopyOfFailedMoveSkipsTrashOnlyIfItIsDisposable(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onFakeClock(t, func(h copyHost) {
 				arriving := arrivingVolume(desiredVolume("1-1", 4, rawFormat), 10, false)
-				h.check(h.install(arriving, func(path string) error { return os.WriteFile(path, trashContent, 0o600) }))
+				h.check(h.install(arriving, func(_ System, path string) error { return os.WriteFile(path, trashContent, 0o600) }))
 
 				removed := arrivingVolume(arriving, 10, true)
 				removed.Deletion = c.deletion

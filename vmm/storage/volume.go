@@ -11,13 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Volumes manages the volumes of this host. Each is a directory:
@@ -40,11 +37,12 @@ import (
 // A VM has its volumes open from before its start until its last process ends. A writer has
 // exclusive access, regardless of the desired state.
 type Volumes struct {
+	sys           System
 	root, garbage string
 	observe       func(*logv1.VolumeInventory)
 	log           *slog.Logger
-	servers       *blockserver.Supervisor
-	orphans       *Orphans // set by NewOrphans
+	servers       BlockServers
+	orphans       *Orphans // set by newOrphans
 
 	revertsMu sync.Mutex // keeps the end of one revert from removing RevertsDir while another one begins
 
@@ -76,9 +74,6 @@ const (
 
 	// recordVersion is volumeRecord.Version for a new volume.
 	recordVersion = 2
-
-	// pollInterval is the pause between two checks while an operation waits for a desired state or a block server.
-	pollInterval = 20 * time.Millisecond
 )
 
 // formatOrRaw returns a format, of which an unspecified one means raw.
@@ -116,9 +111,9 @@ func (r volumeRecord) vmName() string {
 	return name
 }
 
-// NewVolumes returns the volumes below the directory state. observe gets each new inventory.
-func NewVolumes(state, garbage string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
+func newVolumes(sys System, state, garbage string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
 	return &Volumes{
+		sys:     sys,
 		root:    filepath.Join(state, "volumes"),
 		garbage: garbage,
 		observe: observe,
@@ -137,19 +132,19 @@ func NewVolumes(state, garbage string, log *slog.Logger, observe func(*logv1.Vol
 	}
 }
 
-// Recover creates the directory of volumes, and removes the incomplete ones of an earlier daemon.
+// recover creates the directory of volumes, and removes the incomplete ones of an earlier daemon.
 // It continues after an error, and returns all errors.
-func (v *Volumes) Recover() error {
-	incomplete, err := filepath.Glob(filepath.Join(v.root, "*"+tempSuffix))
+func (v *Volumes) recover() error {
+	incomplete, err := listTemporary(v.sys, v.root)
 	errs := []error{err}
 	for _, dir := range incomplete {
-		if errors.Is(CheckDirUnlocked(dir), ErrInUse) { // an upload can outlast a rejoin, and removes its own files
+		if errors.Is(CheckDirUnlocked(v.sys, dir), ErrInUse) { // an upload can outlast a rejoin, and removes its own files
 			continue
 		}
-		errs = append(errs, os.RemoveAll(dir))
+		errs = append(errs, v.sys.RemoveAll(dir))
 	}
 
-	errs = append(errs, durable.MkdirAll(v.root, 0o700))
+	errs = append(errs, durable.MkdirAllIn(v.sys, v.root, 0o700))
 	return errors.Join(errs...)
 }
 
@@ -169,7 +164,7 @@ func (v *Volumes) isOpen(uid string) bool { return len(v.open[uid]) > 0 }
 // isInUse reports whether a VM has a volume open, or an operation has reserved it.
 func (v *Volumes) isInUse(uid string) bool { return v.isOpen(uid) || v.busy[uid] != "" }
 
-func (v *Volumes) exists(uid string) bool { return hostfs.Exists(v.dirOf(uid)) }
+func (v *Volumes) exists(uid string) bool { return has(v.sys, v.dirOf(uid)) }
 
 // ErrMissing means that the data of a volume have existed on this host, and are gone.
 var ErrMissing = errors.New("missing on this host")
@@ -189,7 +184,7 @@ func describe(desired *logv1.DesiredVolume) string {
 
 // readRecord reads volume.json.
 func (v *Volumes) readRecord(uid string) (record volumeRecord, _ error) {
-	content, err := vmdir.ReadFile(filepath.Join(v.dirOf(uid), volumeFile), maxRecordBytes)
+	content, err := vfs.ReadFile(v.sys, filepath.Join(v.dirOf(uid), volumeFile), maxRecordBytes)
 	if err != nil {
 		return record, err
 	}
@@ -227,7 +222,7 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 // inspectData checks the file or directory of a volume, and adds its size and its fault to a report.
 func (v *Volumes) inspectData(report *logv1.VolumeReport) error {
 	path := v.DiskPath(report.Uid)
-	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	file, err := v.sys.OpenRead(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return missingError(path)
 	}
@@ -236,21 +231,21 @@ func (v *Volumes) inspectData(report *logv1.VolumeReport) error {
 	}
 	defer file.Close()
 
-	info, err := file.Stat()
+	info, err := file.Info()
 	if err != nil {
 		return err
 	}
 	if report.Format == directoryFormat {
-		if !info.IsDir() {
+		if !info.IsDir {
 			return fmt.Errorf("%s is not a directory", path)
 		}
 		return nil
 	}
-	if !info.Mode().IsRegular() {
+	if !info.IsRegular {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
 
-	report.SizeMib = uint64(info.Size()) >> 20
+	report.SizeMib = uint64(info.Size) >> 20
 	if err := v.checkRecordedSize(report.Uid); err != nil {
 		report.Fault = logv1.FileFault_FILE_FAULT_SHRUNK
 		return err

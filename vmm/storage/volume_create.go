@@ -13,22 +13,19 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/guest/abi"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/ext4"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Fill creates the data of a new volume at a path: a file, or a directory. The caller syncs the data.
-type Fill = func(path string) error
+type Fill = func(sys System, path string) error
 
 // FillDirectory creates an empty directory.
-func FillDirectory(path string) error { return os.Mkdir(path, 0o700) }
+func FillDirectory(sys System, path string) error { return sys.Mkdir(path, 0o700) }
 
 // fillFile returns a Fill that passes a new, empty file to write.
-func fillFile(write func(*os.File) error) Fill {
-	return func(path string) error {
-		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+func fillFile(write func(vfs.File) error) Fill {
+	return func(sys System, path string) error {
+		f, err := sys.Open(path, os.O_CREATE|os.O_EXCL)
 		if err != nil {
 			return err
 		}
@@ -47,7 +44,10 @@ func FillBlank(ctx context.Context, desired *logv1.DesiredVolume) Fill {
 
 // FillFormatted returns the Fill of a volume with an empty file system.
 func FillFormatted(ctx context.Context, desired *logv1.DesiredVolume) Fill {
-	return fillFile(func(f *os.File) error { return ext4.Format(ctx, f, desiredBytes(desired)) })
+	return func(sys System, path string) error {
+		format := fillFile(func(f vfs.File) error { return sys.Format(ctx, f, desiredBytes(desired)) })
+		return format(sys, path)
+	}
 }
 
 // needsFileSystem reports whether a blank volume is formatted. A mirror gets the file system of its writer.
@@ -64,7 +64,7 @@ func fillZeros(desired *logv1.DesiredVolume) Fill {
 	if desired.Format == directoryFormat {
 		return FillDirectory
 	}
-	return fillFile(func(f *os.File) error { return f.Truncate(desiredBytes(desired)) })
+	return fillFile(func(f vfs.File) error { return f.Truncate(desiredBytes(desired)) })
 }
 
 // IsNew reports whether a volume has never existed, and this host is to create it.
@@ -95,11 +95,11 @@ func (v *Volumes) Create(assigned *logv1.DesiredVolume, fill Fill) error {
 	}
 	defer v.unreserve(desired.Uid)
 
-	err = v.install(desired, func(path string) error {
-		if err := fill(path); err != nil {
+	err = v.install(desired, func(sys System, path string) error {
+		if err := fill(sys, path); err != nil {
 			return err
 		}
-		return fitToDesired(path, desired)
+		return fitToDesired(sys, path, desired)
 	})
 	if err != nil {
 		return WrapDiskFull(fmt.Errorf("create the %s: %w", describe(desired), err), ErrDiskFull)
@@ -131,29 +131,29 @@ func (v *Volumes) reserveNew(assigned *logv1.DesiredVolume) (*logv1.DesiredVolum
 }
 
 // fitToDesired gives the file of a new volume its owner and its size.
-func fitToDesired(path string, desired *logv1.DesiredVolume) error {
+func fitToDesired(sys System, path string, desired *logv1.DesiredVolume) error {
 	if desired.Format == directoryFormat {
 		return nil
 	}
 
-	info, err := os.Lstat(path)
+	info, err := sys.Lstat(path)
 	if err != nil {
 		return err
 	}
-	if !info.Mode().IsRegular() {
+	if !info.IsRegular {
 		return errors.New("its source is not a regular file")
 	}
-	if err := hostfs.ReclaimFile(path); err != nil {
+	if err := sys.Reclaim(path); err != nil {
 		return err
 	}
 
 	size := desiredBytes(desired)
-	if info.Size() < size {
-		return os.Truncate(path, size)
+	if info.Size < size {
+		return truncate(sys, path, size)
 	}
-	if info.Size() > size && desired.Replication != nil { // the other copies would lack the rest
+	if info.Size > size && desired.Replication != nil { // the other copies would lack the rest
 		return fmt.Errorf("the file has %d MiB, and the flake or the spec has %d: correct the volume's size",
-			ceilMiB(info.Size()), desired.SizeMib)
+			ceilMiB(info.Size), desired.SizeMib)
 	}
 	return nil
 }
@@ -163,60 +163,60 @@ func fitToDesired(path string, desired *logv1.DesiredVolume) error {
 func (v *Volumes) install(desired *logv1.DesiredVolume, fill Fill) error {
 	// A locked directory belongs to a creation that is still running. Any other is the rest of an earlier attempt.
 	tmp := v.dirOf(desired.Uid) + tempSuffix
-	if err := CheckDirUnlocked(tmp); errors.Is(err, ErrInUse) {
+	if err := CheckDirUnlocked(v.sys, tmp); errors.Is(err, ErrInUse) {
 		return err
 	}
-	if err := os.RemoveAll(tmp); err != nil {
+	if err := v.sys.RemoveAll(tmp); err != nil {
 		return err
 	}
-	if err := os.Mkdir(tmp, 0o700); err != nil {
+	if err := v.sys.Mkdir(tmp, 0o700); err != nil {
 		return err
 	}
 
-	lock, err := vmdir.Lock(tmp)
+	unlock, err := LockDir(v.sys, tmp)
 	if err != nil {
-		return errors.Join(err, os.Remove(tmp))
+		return errors.Join(err, v.sys.Remove(tmp))
 	}
-	defer vmdir.Unlock(lock)
-	defer removeTemporary(tmp)
+	defer unlock()
+	defer removeTemporary(v.sys, tmp)
 
-	if err := fill(filepath.Join(tmp, volumeDisk)); err != nil {
+	if err := fill(v.sys, filepath.Join(tmp, volumeDisk)); err != nil {
 		return err
 	}
-	if err := writeMetadata(tmp, desired); err != nil {
+	if err := writeMetadata(v.sys, tmp, desired); err != nil {
 		return err
 	}
 
 	// Without the syncs, a power cut could leave a volume that has its name, but not its data. Nothing in tmp counts
 	// before the rename, so each file needs only one sync, and the directory too.
 	for _, name := range []string{volumeDisk, blockserver.LabelFile, volumeFile} {
-		if err := durable.SyncTree(filepath.Join(tmp, name)); err != nil {
+		if err := v.sys.SyncTree(filepath.Join(tmp, name)); err != nil {
 			return err
 		}
 	}
-	if err := durable.SyncDir(tmp); err != nil {
+	if err := v.sys.SyncDir(tmp); err != nil {
 		return err
 	}
-	return durable.Rename(tmp, v.dirOf(desired.Uid))
+	return durable.RenameIn(v.sys, tmp, v.dirOf(desired.Uid))
 }
 
 // writeMetadata adds all other files to the data of a new volume. The caller syncs the label and the record.
-func writeMetadata(dir string, desired *logv1.DesiredVolume) error {
-	info, err := os.Lstat(filepath.Join(dir, volumeDisk))
+func writeMetadata(sys System, dir string, desired *logv1.DesiredVolume) error {
+	info, err := sys.Lstat(filepath.Join(dir, volumeDisk))
 	if err != nil {
 		return err
 	}
 
 	label := firstLabel(desired)
-	if !info.IsDir() && !isMirror(desired) {
-		label.SizeBytes = uint64(info.Size())
+	if !info.IsDir && !isMirror(desired) {
+		label.SizeBytes = uint64(info.Size)
 	}
 
 	encoded, err := blockserver.EncodeLabel(label)
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(dir, blockserver.LabelFile), encoded, 0o600); err != nil {
+	if err := writeUnsynced(sys, filepath.Join(dir, blockserver.LabelFile), encoded); err != nil {
 		return err
 	}
 
@@ -233,12 +233,21 @@ func writeMetadata(dir string, desired *logv1.DesiredVolume) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(dir, volumeFile), append(record, '\n'), 0o600); err != nil {
+	if err := writeUnsynced(sys, filepath.Join(dir, volumeFile), append(record, '\n')); err != nil {
 		return err
 	}
 
 	if desired.Replication == nil {
 		return nil
 	}
-	return blockserver.CreateKey(vfs.OS, dir)
+	return blockserver.CreateKey(sys, dir, sys.Random())
+}
+
+// writeUnsynced creates a file in a directory that does not count yet.
+func writeUnsynced(sys System, path string, content []byte) error {
+	write := fillFile(func(f vfs.File) error {
+		_, err := f.WriteAt(content, 0)
+		return err
+	})
+	return write(sys, path)
 }

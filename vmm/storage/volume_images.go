@@ -2,19 +2,18 @@ package storage
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // A Nix runner creates its images itself. This file turns such files into volumes, without copying them.
 
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
-func CheckImageFits(desired *logv1.DesiredVolume, file string) error {
-	size, isRegular := regularSize(file)
+func CheckImageFits(fsys vfs.FS, desired *logv1.DesiredVolume, file string) error {
+	size, isRegular := regularSize(fsys, file)
 	if !isRegular {
 		return nil
 	}
@@ -31,10 +30,10 @@ func checkSizeFits(name string, bytes int64, sizeMib uint64) error {
 // CreateFromImage moves a file into a new volume. The file keeps its name until the volume is durable, so a crash
 // leaves the data under one name or both.
 func (v *Volumes) CreateFromImage(desired *logv1.DesiredVolume, file string) error {
-	if err := CheckImageFits(desired, file); err != nil {
+	if err := CheckImageFits(v.sys, desired, file); err != nil {
 		return err
 	}
-	if err := v.Create(desired, func(path string) error { return os.Link(file, path) }); err != nil {
+	if err := v.Create(desired, func(sys System, path string) error { return sys.Link(file, path) }); err != nil {
 		return err
 	}
 	return v.RemoveLink(desired.Uid, file)
@@ -42,41 +41,40 @@ func (v *Volumes) CreateFromImage(desired *logv1.DesiredVolume, file string) err
 
 // RemoveLink durably removes file, if it is a second name for the file of a volume.
 func (v *Volumes) RemoveLink(uid, file string) error {
-	// SameFile is false if one of the names is missing.
-	link, _ := os.Lstat(file)
-	disk, _ := os.Lstat(v.DiskPath(uid))
-	if !os.SameFile(link, disk) {
+	link, _ := v.sys.Lstat(file)
+	disk, _ := v.sys.Lstat(v.DiskPath(uid))
+	if link.ID != disk.ID || link.ID == (vfs.FileID{}) {
 		return nil
 	}
 
-	if err := os.Remove(file); err != nil {
+	if err := v.sys.Remove(file); err != nil {
 		return err
 	}
-	return durable.SyncDir(filepath.Dir(file))
+	return v.sys.SyncDir(filepath.Dir(file))
 }
 
 // ReplaceImage makes file the data of a volume with one copy, whose runner has deleted the previous file.
 func (v *Volumes) ReplaceImage(uid, file string) error {
 	next := v.DiskPath(uid) + ".replacement"
-	if err := hostfs.RemoveStale(v.dirOf(uid), filepath.Base(next)); err != nil {
+	if err := v.sys.RemoveAll(next); err != nil {
 		return err
 	}
-	if err := os.Link(file, next); err != nil {
+	if err := v.sys.Link(file, next); err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(next) }() // the name is left only after a failure, and the next call removes it
+	defer func() { _ = v.sys.Remove(next) }() // the name is left only after a failure, and the next call removes it
 
 	// The file is checked under its new name, because the hypervisor can replace the old one.
-	info, err := os.Lstat(next)
+	info, err := v.sys.Lstat(next)
 	if err != nil {
 		return err
 	}
-	if !info.Mode().IsRegular() {
+	if !info.IsRegular {
 		return fmt.Errorf("%s is not a regular file", file)
 	}
 
 	// The data are durable before the rename, so a power cut leaves the previous file or the complete new one.
-	if err := durable.SyncFile(next); err != nil {
+	if err := v.sys.SyncTree(next); err != nil {
 		return err
 	}
 
@@ -84,20 +82,20 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 	defer v.mu.Unlock()
 
 	// The list of desired volumes may be missing or older than the start, which has grown the previous file to its size.
-	previous, err := os.Lstat(v.DiskPath(uid))
+	previous, err := v.sys.Lstat(v.DiskPath(uid))
 	if err != nil {
 		return err
 	}
-	sizeMib := max(v.desired[uid].GetSizeMib(), uint64(previous.Size())>>20)
-	if err := checkSizeFits(filepath.Base(file), info.Size(), sizeMib); err != nil {
+	sizeMib := max(v.desired[uid].GetSizeMib(), uint64(previous.Size)>>20)
+	if err := checkSizeFits(filepath.Base(file), info.Size, sizeMib); err != nil {
 		return err
 	}
 
 	// The recorded size is lowered before the rename. After a crash between the two, neither file counts as shrunk.
-	if err := v.storeSize(uid, min(info.Size(), v.recordedSize(uid))); err != nil {
+	if err := v.storeSize(uid, min(info.Size, v.recordedSize(uid))); err != nil {
 		return err
 	}
-	return durable.Rename(next, v.DiskPath(uid))
+	return durable.RenameIn(v.sys, next, v.DiskPath(uid))
 }
 
 // HasDiskOf reports whether this host has an own disk of a VM, which the cluster has not deleted or given up.
@@ -105,7 +103,7 @@ func (v *Volumes) HasDiskOf(vm, disk string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	for _, desired := range v.desired {
+	for _, desired := range v.desired { // any order: a VM has one disk with that name
 		isThatDisk := desired.Owner == vm && desired.Disk == disk
 		isWanted := isThatDisk && !desired.Remove
 		if isWanted && v.exists(desired.Uid) {

@@ -3,9 +3,10 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // createIncoming creates an empty volume, marked as arriving, for a live migration to fill.
@@ -92,7 +93,7 @@ func (v *Volumes) claim(desired *logv1.DesiredVolume) error {
 	if claimed == record {
 		return nil
 	}
-	return vmdir.WriteJSON(v.dirOf(desired.Uid), volumeFile, claimed)
+	return vfs.WriteJSON(v.sys, filepath.Join(v.dirOf(desired.Uid), volumeFile), claimed)
 }
 
 // Claim labels the volumes of a moving VM with their desired epochs, and clears their arriving marks. The source

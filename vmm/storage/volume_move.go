@@ -75,7 +75,7 @@ func (v *Volumes) Export(ctx context.Context, volume OpenVolume, isNix bool, w i
 
 	path := v.DiskPath(volume.Volume)
 	if format != directoryFormat {
-		return SendDisk(ctx, path, checkAgain, send)
+		return SendDisk(ctx, v.sys, path, checkAgain, send)
 	}
 
 	if err := send(headerPart(&logv1.VolumeHeader{Format: format})); err != nil {
@@ -121,8 +121,8 @@ func (v *Volumes) Import(desired *logv1.DesiredVolume, r io.Reader, runner *NixD
 	if desired.Format != directoryFormat {
 		return v.install(desired, fillFromStream(header, next))
 	}
-	return v.install(desired, func(path string) error {
-		if err := FillDirectory(path); err != nil {
+	return v.install(desired, func(sys System, path string) error {
+		if err := FillDirectory(sys, path); err != nil {
 			return err
 		}
 		return ReceiveDirectory(path, buffered, runner)

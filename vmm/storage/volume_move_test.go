@@ -29,8 +29,8 @@ func TestMovedVolumeIsCompleteOrAbsent(t *testing.T) {
 		prefix string
 	}{
 		"raw": {rawFormat, fillWith("data"), "", "data"},
-		"directory": {directoryFormat, func(path string) error {
-			return errors.Join(FillDirectory(path), fillWith("data")(filepath.Join(path, "file")))
+		"directory": {directoryFormat, func(_ System, path string) error {
+			return errors.Join(FillDirectory(Linux, path), fillWith("data")(Linux, filepath.Join(path, "file")))
 		}, "file", "data"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -56,7 +55,7 @@ func (v *Volumes) replaceDesired(desiredVolumes []*logv1.DesiredVolume) (changed
 		}
 		delete(earlier, desired.Uid)
 	}
-	return slices.AppendSeq(changed, maps.Keys(earlier))
+	return append(changed, slices.Sorted(maps.Keys(earlier))...)
 }
 
 // ConfirmDesired records that the cluster has sent all desired volumes. A host that has never had a volume gets
@@ -218,7 +217,7 @@ func (v *Volumes) grow(desired *logv1.DesiredVolume) error {
 
 // growFile durably gives the file of a volume size bytes.
 func (v *Volumes) growFile(uid string, size int64) error {
-	f, err := os.OpenFile(v.DiskPath(uid), os.O_RDWR|unix.O_NOFOLLOW, 0)
+	f, err := v.sys.Open(v.DiskPath(uid), unix.O_NOFOLLOW)
 	if err != nil {
 		return err
 	}
@@ -271,8 +270,8 @@ func (v *Volumes) isStaleRemoval(desired *logv1.DesiredVolume) bool {
 
 // whyNotRemovable returns what still uses a volume, or "".
 func (v *Volumes) whyNotRemovable(uid string) string {
-	for vm := range v.open[uid] {
-		return "VM " + vm + " has it open"
+	if v.isOpen(uid) {
+		return "VM " + v.usersOf(uid)[0] + " has it open"
 	}
 	if why := v.busy[uid]; why != "" {
 		return why
@@ -285,17 +284,17 @@ func (v *Volumes) whyNotRemovable(uid string) string {
 
 // discard atomically removes the directory of a volume.
 func (v *Volumes) discard(uid string) error {
-	garbage := garbagePath(v.garbage, "volume", uid)
-	if err := durable.Rename(v.dirOf(uid), garbage); err != nil {
+	garbage := garbagePath(v.sys, v.garbage, "volume", uid)
+	if err := durable.RenameIn(v.sys, v.dirOf(uid), garbage); err != nil {
 		return err
 	}
 	v.removeEmptySaved(uid)
 
-	go func() { // a large file takes long, and the proposals of block servers need the lock
-		if err := os.RemoveAll(garbage); err != nil {
+	v.sys.Go(func() { // a large file takes long, and the proposals of block servers need the lock
+		if err := v.sys.RemoveAll(garbage); err != nil {
 			v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)
 		}
-	}()
+	})
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/guest/archive"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -32,17 +33,12 @@ func (v *Volumes) uploadTarget(uid string) *logv1.DesiredVolume {
 }
 
 // awaitUploadTarget is like uploadTarget, and waits for up to desiredStateTimeout.
-func (v *Volumes) awaitUploadTarget(ctx context.Context, uid string) *logv1.DesiredVolume {
-	deadline := time.Now().Add(desiredStateTimeout)
-	for {
-		if desired := v.uploadTarget(uid); desired != nil {
-			return desired
-		}
-		if ctx.Err() != nil || time.Now().After(deadline) {
-			return nil
-		}
-		time.Sleep(pollInterval)
-	}
+func (v *Volumes) awaitUploadTarget(ctx context.Context, uid string) (desired *logv1.DesiredVolume) {
+	poll(ctx, v.sys, desiredStateTimeout, func() bool {
+		desired = v.uploadTarget(uid)
+		return desired != nil
+	})
+	return desired
 }
 
 // reserve waits for the desired state for an uploaded volume. Until unreserve is called, only the caller
@@ -104,10 +100,10 @@ func (v *Volumes) Receive(ctx context.Context, uid string, hypervisor *shim.User
 		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(desired), err)
 	}
 
-	return v.install(desired, fillFile(func(file *os.File) error {
+	return v.install(desired, fillFile(func(file vfs.File) error {
 		// The header decides, because the guest of a raw disk may have written something that looks like an image.
 		if format == qcow2Format {
-			return v.receiveQcow2(ctx, file, size, header, next)
+			return v.receiveQcow2(ctx, osFile(file), size, header, next)
 		}
 		return receiveChunks(file, uint64(size), header.Bytes, next)
 	}))
@@ -138,8 +134,8 @@ func (v *Volumes) receiveScratch(header *logv1.VolumeHeader, next nextFunc) (*os
 		return nil, err
 	}
 
-	measure := func() *logv1.DiskShortage { return MeasureShortage(v.root, nil) }
-	if err := receiveChunks(file, header.Bytes, header.Bytes, untilShortage(next, measure)); err != nil {
+	measure := func() *logv1.DiskShortage { return MeasureShortage(v.sys, v.root, nil) }
+	if err := receiveChunks(vfs.OSFile{File: file}, header.Bytes, header.Bytes, untilShortage(next, measure)); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
@@ -149,7 +145,7 @@ func (v *Volumes) receiveScratch(header *logv1.VolumeHeader, next nextFunc) (*os
 func (v *Volumes) fillFromArchive(
 	ctx context.Context, header *logv1.VolumeHeader, hypervisor *shim.User, next nextFunc, leftOut func(what, name string),
 ) Fill {
-	return func(path string) error {
+	return func(sys System, path string) error {
 		archive, err := v.receiveScratch(header, next)
 		if err != nil {
 			return err
@@ -160,7 +156,7 @@ func (v *Volumes) fillFromArchive(
 			return fmt.Errorf("%w: %w", ErrDiskFull, err)
 		}
 
-		if err := FillDirectory(path); err != nil {
+		if err := FillDirectory(sys, path); err != nil {
 			return err
 		}
 		return unpackArchive(ctx, archive, int64(header.Bytes), path, hypervisor, leftOut)
@@ -207,7 +203,7 @@ func mismatchError(header *logv1.VolumeHeader, desired *logv1.DesiredVolume) err
 
 // fillFromStream returns the Fill of a disk image whose chunks follow a header.
 func fillFromStream(header *logv1.VolumeHeader, next nextFunc) Fill {
-	return fillFile(func(file *os.File) error { return receiveChunks(file, header.SizeMib<<20, header.Bytes, next) })
+	return fillFile(func(file vfs.File) error { return receiveChunks(file, header.SizeMib<<20, header.Bytes, next) })
 }
 
 // CheckReadable returns the format of a complete volume, and the VMs that may write to it. For a valid uid, the error

@@ -23,8 +23,8 @@ type volumeFixture struct {
 func newVolumeFixture(t *testing.T, state string) *volumeFixture {
 	t.Helper()
 	s := &volumeFixture{t: t}
-	s.Volumes = NewVolumes(state, filepath.Join(state, "garbage"), slog.New(slog.NewTextHandler(t.Output(), nil)), func(inv *logv1.VolumeInventory) { s.last = inv })
-	if err := errors.Join(os.MkdirAll(s.garbage, 0o700), s.Recover(), addOrphans(s.Volumes, state)); err != nil {
+	s.Volumes = newVolumes(Linux, state, filepath.Join(state, "garbage"), slog.New(slog.NewTextHandler(t.Output(), nil)), func(inv *logv1.VolumeInventory) { s.last = inv })
+	if err := errors.Join(os.MkdirAll(s.garbage, 0o700), s.recover(), addOrphans(s.Volumes, state)); err != nil {
 		t.Fatal(err)
 	}
 	inv, err := s.Inventory()
@@ -37,8 +37,8 @@ func newVolumeFixture(t *testing.T, state string) *volumeFixture {
 
 // addOrphans gives volumes the orphaned disks and the trash of a directory.
 func addOrphans(v *Volumes, state string) error {
-	snapshots := NewSnapshots(state, v.garbage, v.log, func(uint64, []string) {})
-	return errors.Join(snapshots.Recover(), NewOrphans(state, v.garbage, v.log, v, snapshots).Recover())
+	snapshots := newSnapshots(Linux, state, v.garbage, v.log, func(uint64, []string) {})
+	return errors.Join(snapshots.recover(), newOrphans(Linux, state, v.garbage, v.log, v, snapshots).recover())
 }
 
 func (s *volumeFixture) reportOf(uid string) *logv1.VolumeReport {

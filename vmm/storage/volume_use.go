@@ -3,11 +3,12 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // OpenVolume is one volume of an instance, as its record keeps it.
@@ -168,8 +169,8 @@ func (v *Volumes) checkMount(vm string, mount *logv1.VolumeConfig, desired *logv
 	if why := v.busy[desired.Uid]; why != "" {
 		return fmt.Errorf("can't open the %s: %s", describe(desired), why)
 	}
-	for other, writes := range v.open[desired.Uid] {
-		areBothReaders := !writes && mount.ReadOnly
+	for _, other := range v.usersOf(desired.Uid) {
+		areBothReaders := !v.open[desired.Uid][other] && mount.ReadOnly
 		if other != vm && !areBothReaders {
 			return fmt.Errorf("the VM %s still uses the %s", other, describe(desired))
 		}
@@ -211,21 +212,19 @@ func (v *Volumes) prepareToOpen(desired *logv1.DesiredVolume) error {
 func (v *Volumes) checkMayOpen(uid string, isReadOnly bool) error {
 	switch {
 	case isReadOnly: // other readers may have locked the disk
-		return CheckDirUnlocked(v.dirOf(uid))
-	case blockserver.IsReplicated(v.dirOf(uid)): // the VM's block server waits for the lock of an earlier one
+		return CheckDirUnlocked(v.sys, v.dirOf(uid))
+	case blockserver.IsReplicated(v.sys, v.dirOf(uid)): // the VM's block server waits for the lock of an earlier one
 		return v.checkNoHypervisor(uid)
 	}
 	return v.checkUnused(uid)
 }
 
+// usersOf returns the VMs that have a volume open, sorted.
+func (v *Volumes) usersOf(uid string) []string { return slices.Sorted(maps.Keys(v.open[uid])) }
+
 // writersOf returns the VMs that have a volume open for writing.
-func (v *Volumes) writersOf(uid string) (vms []string) {
-	for vm, writes := range v.open[uid] {
-		if writes {
-			vms = append(vms, vm)
-		}
-	}
-	return vms
+func (v *Volumes) writersOf(uid string) []string {
+	return slices.DeleteFunc(v.usersOf(uid), func(vm string) bool { return !v.open[uid][vm] })
 }
 
 // markOpen records that a VM has a volume open.
@@ -259,15 +258,17 @@ func (v *Volumes) Release(vm string) bool {
 }
 
 func (v *Volumes) releaseLocked(vm string) (released []string) {
-	for uid, users := range v.open {
-		writes, isUser := users[vm]
-		if !isUser {
-			continue
+	for uid, users := range v.open { // any order: the result is sorted
+		if _, isUser := users[vm]; isUser {
+			released = append(released, uid)
 		}
+	}
+	slices.Sort(released)
 
-		released = append(released, uid)
+	for _, uid := range released {
+		users := v.open[uid]
 		v.pending[uid] = true
-		if writes {
+		if users[vm] {
 			delete(v.guests, uid)
 			delete(v.assigned, uid)
 		}
@@ -275,7 +276,7 @@ func (v *Volumes) releaseLocked(vm string) (released []string) {
 		delete(users, vm)
 		if len(users) == 0 {
 			delete(v.open, uid)
-			err := hostfs.ReclaimFile(v.DiskPath(uid))
+			err := v.sys.Reclaim(v.DiskPath(uid))
 			warnIfError(v.log, "failed to change the owner of an unused volume", err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -79,13 +80,13 @@ func BenchmarkBackup(b *testing.B) {
 
 	for _, step := range []struct{ name, program string }{{"first", fillProgram}, {"unchanged", "pass"}, {"scattered", scatterProgram}} {
 		run("exec", "db", "python", "-c", step.program)
-		before := hostfs.Usage(directory)
+		before := hostfs.Usage(vfs.OS, directory)
 		stall := longestStall(func() {
 			start := time.Now()
 			run("backup", "create", "db")
 			b.ReportMetric(time.Since(start).Seconds(), step.name+"-s")
 		})
-		storedMiB := float64(hostfs.Usage(directory)-before) / (1 << 20)
+		storedMiB := float64(hostfs.Usage(vfs.OS, directory)-before) / (1 << 20)
 
 		b.ReportMetric(float64(c.newestBackup("db").ReadBytes)/(1<<20), step.name+"-read-MiB")
 		b.ReportMetric(storedMiB, step.name+"-stored-MiB")

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/backuptest"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -37,7 +38,7 @@ func TestDeletedBackupsFreeTheirSpace(t *testing.T) {
 	c.Must("volume", "delete", "-y", "old", "older")
 
 	data := filepath.Join(repository, "data")
-	before := hostfs.Usage(data)
+	before := hostfs.Usage(vfs.OS, data)
 	c.Prints([]string{"The backups use 6."}, "backup", "status")
 
 	t.Log("nothing is deleted without consent, or after a mistake")
@@ -48,7 +49,7 @@ func TestDeletedBackupsFreeTheirSpace(t *testing.T) {
 	t.Log("the last backups of deleted volumes go, also through a server without the directory")
 	oldID := c.newestBackup("old").Id[:8]
 	c.Prints([]string{"Deleted 2 backups, and freed 4."}, "--server", c.Node(2).Address, "backup", "delete", "-y", oldID, "older")
-	if freed := before - hostfs.Usage(data); freed < 2*volumeBytes-volumeBytes/10 || c.repositoryBytes() > volumeBytes*3/2 {
+	if freed := before - hostfs.Usage(vfs.OS, data); freed < 2*volumeBytes-volumeBytes/10 || c.repositoryBytes() > volumeBytes*3/2 {
 		t.Errorf("the directory has shrunk by %d bytes, and the status shows %d", freed, c.repositoryBytes())
 	}
 	if list := c.Must("backup", "list"); strings.Contains(list, "old") {

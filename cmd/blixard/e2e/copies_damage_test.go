@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
@@ -148,7 +149,7 @@ func (g *copiedGuest) awaitReportedLabel() {
 			return err
 		}
 		known := state.Volume("data").GetReplication().GetConfirmed()
-		stored := orPanic(blockserver.ReadLabel(g.dirOn(g.writer))).GetConfirmed()
+		stored := orPanic(blockserver.ReadLabel(vfs.OS, g.dirOn(g.writer))).GetConfirmed()
 		if !proto.Equal(known, stored) {
 			return fmt.Errorf("the servers have %v, and the label has %v", known, stored)
 		}

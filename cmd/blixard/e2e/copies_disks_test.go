@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -50,7 +51,7 @@ func readText(path string, offset int64) (string, error) {
 func findPages(t testing.TB, path, text string) (offsets []int64) {
 	file := orPanic(os.Open(path))
 	defer file.Close()
-	orPanic(0, hostfs.EachBlock(t.Context(), file, orPanic(file.Stat()).Size(), func(at int64, data []byte) error {
+	orPanic(0, hostfs.EachBlock(t.Context(), vfs.OSFile{File: file}, orPanic(file.Stat()).Size(), func(at int64, data []byte) error {
 		for i := 0; i < len(data); i += diskPage {
 			if bytes.HasPrefix(data[i:], []byte(text)) {
 				offsets = append(offsets, at+int64(i))

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -49,7 +50,7 @@ func (r *roamer) checkClosedAndEqual(a, b *Node) {
 	for i := range copyDirs(a) {
 		var content [][]byte
 		for _, dir := range []string{copyDirs(a)[i], copyDirs(b)[i]} {
-			if label, err := blockserver.ReadLabel(dir); err != nil || len(label.GetLog().GetBitmap()) > 0 {
+			if label, err := blockserver.ReadLabel(vfs.OS, dir); err != nil || len(label.GetLog().GetBitmap()) > 0 {
 				r.t.Errorf("the label in %s has regions to reconcile: %v (%v)", dir, label, err)
 			}
 			content = append(content, orPanic(os.ReadFile(filepath.Join(dir, blockserver.DiskFile))))

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -107,7 +108,7 @@ func hashDisk(ctx context.Context, path string) string {
 	file := orPanic(os.Open(path))
 	hash := sha256.New()
 	defer file.Close()
-	orPanic(0, hostfs.EachBlock(ctx, file, orPanic(file.Stat()).Size(), func(at int64, data []byte) error {
+	orPanic(0, hostfs.EachBlock(ctx, vfs.OSFile{File: file}, orPanic(file.Stat()).Size(), func(at int64, data []byte) error {
 		for sector := range slices.Chunk(data, 512) {
 			if !hostfs.IsZero(sector) {
 				fmt.Fprintf(hash, "%d %s", at, sector)

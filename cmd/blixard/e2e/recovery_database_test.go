@@ -21,6 +21,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backup/backuptest"
 	"github.com/blixard/blixard/rpc/backup/sheet"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -167,7 +168,7 @@ func (s *site) awaitStagedPieces() {
 	s.t.Helper()
 	isStaged := false
 	visit := func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && !entry.IsDir() && strings.Contains(path, "/volume-") && hostfs.Usage(path) > 0 {
+		if err == nil && !entry.IsDir() && strings.Contains(path, "/volume-") && hostfs.Usage(vfs.OS, path) > 0 {
 			isStaged = true
 		}
 		return nil

@@ -16,6 +16,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 )
@@ -364,7 +365,7 @@ func (s *scene) storeActivityLog() {
 	s.Must("exec", "db", "put", guestDevice, storedVolumeText, storedLateOffset)
 	s.crash()
 
-	if label := orPanic(blockserver.ReadLabel(writer)); len(label.GetLog().GetBitmap()) == 0 {
+	if label := orPanic(blockserver.ReadLabel(vfs.OS, writer)); len(label.GetLog().GetBitmap()) == 0 {
 		s.t.Fatalf("the activity log is empty: %v", label)
 	}
 	readDisk := func(dir string) []byte { return orPanic(os.ReadFile(filepath.Join(dir, blockserver.DiskFile))) }

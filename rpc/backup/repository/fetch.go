@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -52,7 +53,7 @@ func (r *Repository) fetch(ctx context.Context, snapshot, dir string, patterns [
 			return err
 
 		case <-time.After(fetchPollInterval):
-			used := uint64(hostfs.Usage(dir))
+			used := uint64(hostfs.Usage(vfs.OS, dir))
 			if used > limit {
 				stop(restic.Damagedf("the snapshot %.8s has more data than the backup lists", snapshot))
 			}

@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/backuptest"
 	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -104,7 +105,7 @@ func (f *fixture) tryWrite(d disk, parent *logv1.SavedVolume) (_ *logv1.SavedVol
 		if err := w.Write(ctx, uint64(i), data[i*PieceBytes:min(len(data), (i+1)*PieceBytes)]); err != nil {
 			return nil, err
 		}
-		if used := hostfs.Usage(w.staging.dir); used > int64(w.staging.maxFresh)*PieceBytes {
+		if used := hostfs.Usage(vfs.OS, w.staging.dir); used > int64(w.staging.maxFresh)*PieceBytes {
 			f.t.Errorf("the staging directory for %d pieces uses %d bytes", w.staging.maxFresh, used)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -100,7 +101,7 @@ func waitForStall(ctx context.Context, dir string) bool {
 		case <-poll.C:
 		}
 
-		size := hostfs.Usage(dir)
+		size := hostfs.Usage(vfs.OS, dir)
 		if size != lastSize {
 			lastSize = size
 			lastChange = time.Now()
@@ -115,7 +116,7 @@ func (mon *Monitor) LoadMemory(ctx context.Context, dir string) error {
 	mon.stateMu.Lock()
 	defer mon.stateMu.Unlock()
 
-	size := hostfs.Usage(filepath.Join(dir, storage.VMDir))
+	size := hostfs.Usage(vfs.OS, filepath.Join(dir, storage.VMDir))
 	readTime := time.Duration(size/minLoadRate) * time.Second
 	ctx, cancel := context.WithTimeout(ctx, driver.StallTimeout+readTime)
 	defer cancel()

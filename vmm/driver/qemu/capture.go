@@ -210,7 +210,7 @@ func (p *capture) Changes(name string) (token, metaContext string) {
 
 func (p *capture) SavedData(disk string) storage.RawDisk {
 	if f := p.scratch[disk]; f != nil {
-		return storage.SparseFile{File: f}
+		return storage.Sparse(f)
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -56,7 +57,7 @@ func (mon *Monitor) measureSparseDisks() int64 {
 	var used int64
 	for path := range strings.SplitSeq(string(list), "\x00") {
 		if path != "" {
-			used += hostfs.Usage(path)
+			used += hostfs.Usage(vfs.OS, path)
 		}
 	}
 	return used
@@ -71,7 +72,7 @@ func (mon *Monitor) guardSpace(ctx context.Context, c *qmp.Client) {
 	if mon.sparseBytes <= before {
 		return
 	}
-	shortage := storage.MeasureShortage(mon.dir.State, nil)
+	shortage := storage.MeasureShortage(vfs.OS, mon.dir.State, nil)
 	if shortage == nil {
 		return
 	}
@@ -162,7 +163,7 @@ const enoughSpace = 16 << 20
 // hasSpace reports whether the host's disk has enough space for the guest to continue. The caller holds mon.mu.
 func (mon *Monitor) hasSpace() bool {
 	if mon.shortage != nil {
-		return storage.MeasureShortage(mon.dir.State, mon.shortage) == nil
+		return storage.MeasureShortage(vfs.OS, mon.dir.State, mon.shortage) == nil
 	}
 
 	dir := mon.dir.State

@@ -1,8 +1,10 @@
 package vfs
 
 import (
+	"errors"
+	"io/fs"
 	"os"
-	"path/filepath"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -14,27 +16,60 @@ var OS FS = osFS{}
 
 type osFS struct{ durable.OS }
 
-func (osFS) Open(path string, flags int) (File, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|flags, 0o600)
+func (osFS) Open(path string, flags int) (File, error) { return open(path, os.O_RDWR|flags) }
+
+func (osFS) OpenRead(path string) (File, error) {
+	return open(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK)
+}
+
+func open(path string, flags int) (File, error) {
+	f, err := os.OpenFile(path, flags, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	return OSFile{f}, nil
 }
 
-func (osFS) Find(path string) error {
-	_, err := os.Stat(path)
-	return err
+func (osFS) Lstat(path string) (Info, error) { return infoOf(os.Lstat(path)) }
+
+func infoOf(info fs.FileInfo, err error) (Info, error) {
+	if err != nil {
+		return Info{}, err
+	}
+
+	const blockBytes = 512 // the unit of Stat_t.Blocks on each file system
+	stat := info.Sys().(*syscall.Stat_t)
+	return Info{
+		ID:             FileID{Device: stat.Dev, Inode: stat.Ino},
+		Size:           info.Size(),
+		AllocatedBytes: stat.Blocks * blockBytes,
+		Links:          int(stat.Nlink),
+		ModTime:        info.ModTime(),
+		IsRegular:      info.Mode().IsRegular(),
+		IsDir:          info.IsDir(),
+	}, nil
 }
 
-func (osFS) Mkdir(path string) error    { return os.MkdirAll(path, 0o700) }
-func (osFS) Link(from, to string) error { return os.Link(from, to) }
-func (osFS) Remove(path string) error   { return os.Remove(path) }
-
-func (osFS) Glob(pattern string) []string {
-	paths, _ := filepath.Glob(pattern) // fails only for an invalid pattern
-	return paths
+func (osFS) ReadDir(path string) (list []Entry, _ error) {
+	entries, err := os.ReadDir(path)
+	for _, entry := range entries {
+		list = append(list, Entry{Name: entry.Name(), IsRegular: entry.Type().IsRegular(), IsDir: entry.IsDir()})
+	}
+	return list, err
 }
+
+func (osFS) Space(path string) (Space, error) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(path, &stat); err != nil {
+		return Space{}, &fs.PathError{Op: "statfs", Path: path, Err: err}
+	}
+	return Space{Free: int64(stat.Bavail) * stat.Bsize, Size: int64(stat.Blocks) * stat.Bsize}, nil
+}
+
+func (osFS) Link(from, to string) error  { return os.Link(from, to) }
+func (osFS) Remove(path string) error    { return os.Remove(path) }
+func (osFS) RemoveAll(path string) error { return os.RemoveAll(path) }
+func (osFS) SyncTree(path string) error  { return durable.SyncTree(path) }
 
 // OSFile is a File of Linux.
 type OSFile struct{ *os.File }
@@ -42,13 +77,7 @@ type OSFile struct{ *os.File }
 func (f OSFile) fd() int { return int(f.Fd()) }
 
 // Info calls fstat(2).
-func (f OSFile) Info() (Info, error) {
-	var stat unix.Stat_t
-	if err := unix.Fstat(f.fd(), &stat); err != nil {
-		return Info{}, os.NewSyscallError("fstat", err)
-	}
-	return Info{Size: stat.Size, IsRegular: stat.Mode&unix.S_IFMT == unix.S_IFREG, IsDeleted: stat.Nlink == 0}, nil
-}
+func (f OSFile) Info() (Info, error) { return infoOf(f.Stat()) }
 
 // Sync calls fdatasync(2).
 func (f OSFile) Sync() error { return os.NewSyscallError("fdatasync", unix.Fdatasync(f.fd())) }
@@ -59,8 +88,11 @@ func (f OSFile) PunchHole(offset, length int64) error {
 }
 
 // NextData calls lseek(2).
-func (f OSFile) NextData(offset int64) (int64, error) {
-	return unix.Seek(f.fd(), offset, unix.SEEK_DATA)
+func (f OSFile) NextData(offset int64) (int64, error) { return f.Seek(offset, unix.SEEK_DATA) }
+
+// Reflink calls ioctl_ficlone(2).
+func (f OSFile) Reflink(from File) error {
+	return os.NewSyscallError("ficlone", unix.IoctlFileClone(f.fd(), int(from.Fd())))
 }
 
 // DropCache calls posix_fadvise(2).
@@ -83,4 +115,38 @@ func (f OSFile) TryLock() error { return unix.Flock(f.fd(), unix.LOCK_EX|unix.LO
 // Unlock calls flock(2).
 func (f OSFile) Unlock() {
 	_ = unix.Flock(f.fd(), unix.LOCK_UN) // fails only for a closed file
+}
+
+// IsLocked takes a shared lock for a moment, because flock(2) has no test.
+func (f OSFile) IsLocked() (bool, error) {
+	err := unix.Flock(f.fd(), unix.LOCK_SH|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return true, nil
+	}
+	if err != nil {
+		return false, os.NewSyscallError("flock", err)
+	}
+
+	// Closing is not enough: a child that is being forked has a copy of the descriptor until its exec.
+	f.Unlock()
+	return false, nil
+}
+
+// TryLockBytes calls fcntl(2) with F_OFD_SETLK.
+func (f OSFile) TryLockBytes() error {
+	return unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
+}
+
+// UnlockBytes calls fcntl(2) with F_OFD_SETLK.
+func (f OSFile) UnlockBytes() {
+	_ = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK}) // fails only for a closed file
+}
+
+// AreBytesLocked calls fcntl(2) with F_OFD_GETLK.
+func (f OSFile) AreBytesLocked() (bool, error) {
+	query := unix.Flock_t{Type: unix.F_WRLCK}
+	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &query); err != nil {
+		return false, os.NewSyscallError("fcntl", err)
+	}
+	return query.Type != unix.F_UNLCK, nil
 }

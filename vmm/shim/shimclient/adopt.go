@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -110,7 +111,7 @@ func Dead(dir string) bool {
 }
 
 func checkDead(dir string) (bool, error) {
-	held, err := vmdir.Held(dir)
+	held, err := vmdir.Held(vfs.OS, dir)
 	if err != nil || held {
 		return false, err
 	}

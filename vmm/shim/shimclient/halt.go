@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -56,7 +57,7 @@ func Halt(dir string) error {
 
 // checkUnlocked returns an error if a process holds the lock of a directory that has no shim.json.
 func checkUnlocked(dir string) error {
-	isHeld, err := vmdir.Held(dir)
+	isHeld, err := vmdir.Held(vfs.OS, dir)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -216,7 +217,7 @@ func TestDisksAreLockedWhileTheVMLives(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.eventually("the first VM has ended", func() bool { return Dead(first.Dir()) })
-	if isHeld, err := vmdir.Held(disks); isHeld || err != nil {
+	if isHeld, err := vmdir.Held(vfs.OS, disks); isHeld || err != nil {
 		t.Errorf("the disks are still locked (%v)", err)
 	}
 }

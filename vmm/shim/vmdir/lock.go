@@ -6,26 +6,20 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // ErrLocked means that a process of a VM still uses the directory.
 var ErrLocked = errors.New("the VM's directory is locked")
 
-func openLock(dir string, flags int) (int, error) {
-	fd, err := unix.Open(filepath.Join(dir, LockFile), unix.O_RDWR|unix.O_CLOEXEC|unix.O_NOFOLLOW|flags, 0o600)
-	if err != nil {
-		return -1, fmt.Errorf("open the lock of %s: %w", dir, err)
-	}
-	return fd, nil
-}
-
 // Lock takes the directory's lock, or fails with ErrLocked at once. The lock is
 // held until every copy of the descriptor is closed; it is not passed on to a
 // program that is executed.
 func Lock(dir string) (fd int, err error) {
-	fd, err = openLock(dir, unix.O_CREAT)
+	fd, err = unix.Open(filepath.Join(dir, LockFile), unix.O_RDWR|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_CREAT, 0o600)
 	if err != nil {
-		return -1, err
+		return -1, fmt.Errorf("open the lock of %s: %w", dir, err)
 	}
 
 	err = unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
@@ -54,19 +48,19 @@ func IsLockDeleted(fd int) bool {
 }
 
 // Held reports whether a process holds the lock, without taking it.
-func Held(dir string) (bool, error) {
-	fd, err := openLock(dir, 0)
+func Held(fsys vfs.FS, dir string) (bool, error) {
+	lock, err := fsys.Open(filepath.Join(dir, LockFile), unix.O_NOFOLLOW)
 	if errors.Is(err, unix.ENOENT) {
 		return false, nil
 	}
 	if err != nil {
-		return false, err
-	}
-	defer unix.Close(fd)
-
-	query := unix.Flock_t{Type: unix.F_WRLCK}
-	if err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &query); err != nil {
 		return false, fmt.Errorf("test the lock of %s: %w", dir, err)
 	}
-	return query.Type != unix.F_UNLCK, nil
+	defer lock.Close()
+
+	isHeld, err := lock.AreBytesLocked()
+	if err != nil {
+		return false, fmt.Errorf("test the lock of %s: %w", dir, err)
+	}
+	return isHeld, nil
 }

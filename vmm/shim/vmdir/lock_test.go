@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // A lock that is given back is free, although a program that is just being started has
@@ -19,11 +21,11 @@ func TestUnlock(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(copied)
-	if held, err := Held(dir); err != nil || !held {
+	if held, err := Held(vfs.OS, dir); err != nil || !held {
 		t.Fatal("it is not held", err)
 	}
 	Unlock(fd)
-	if held, err := Held(dir); err != nil || held {
+	if held, err := Held(vfs.OS, dir); err != nil || held {
 		t.Fatal("it is held still", err)
 	}
 }

@@ -15,13 +15,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"path/filepath"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -52,38 +48,11 @@ func SocketPath(dir string) (string, error) {
 
 // WriteJSON writes a file atomically and durably.
 func WriteJSON(dir, name string, v any) error {
-	b, err := json.Marshal(v)
-	if err != nil {
-		return fmt.Errorf("encode %s: %w", name, err)
-	}
-	return durable.WriteFile(filepath.Join(dir, name), append(b, '\n'), 0o600)
+	return vfs.WriteJSON(vfs.OS, filepath.Join(dir, name), v)
 }
 
-// ReadFile reads a regular file of up to limit bytes. A FIFO is rejected, because it would block.
-func ReadFile(path string, limit int64) ([]byte, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-
-	st, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	if !st.Mode().IsRegular() {
-		return nil, fmt.Errorf("%s is not a regular file", path)
-	}
-
-	b, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err != nil {
-		return b, err
-	}
-	if int64(len(b)) > limit {
-		return b, fmt.Errorf("%s has more than %d bytes", path, limit)
-	}
-	return b, nil
-}
+// ReadFile is [vfs.ReadFile] on the file system of Linux.
+func ReadFile(path string, limit int64) ([]byte, error) { return vfs.ReadFile(vfs.OS, path, limit) }
 
 // ReadStart returns the start file in a run directory.
 func ReadStart(dir string) (shim.Start, error) {

@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
@@ -176,7 +177,7 @@ func (c *capture) watchSpace(ctx context.Context) error {
 
 		// The limit for an existing shortage is higher than the one at which guests are paused, so the backup ends first.
 		existing := &logv1.DiskShortage{}
-		if c.usedBytes() > 0 && storage.MeasureShortage(c.ScratchDir, existing) != nil {
+		if c.usedBytes() > 0 && storage.MeasureShortage(vfs.OS, c.ScratchDir, existing) != nil {
 			return errNoSpace
 		}
 	}

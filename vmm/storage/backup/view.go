@@ -159,7 +159,7 @@ func (c *capture) newServedView(volume Volume, file *os.File, size int64) (view,
 	}
 	c.served = append(c.served, served)
 
-	disk := overwrittenDisk{ReaderAt: served, present: storage.SparseFile{File: file}, saved: storage.SparseFile{File: scratch}}
+	disk := overwrittenDisk{ReaderAt: served, present: storage.Sparse(file), saved: storage.Sparse(scratch)}
 	return &servedView{capture: served, parentToken: volume.ParentToken, content: content{disk: disk, check: served.Check}}, nil
 }
 

@@ -36,7 +36,7 @@ func newIdleView(volume Volume, file *os.File, info os.FileInfo) view {
 func (v idleView) open(context.Context) (content, error) {
 	token := v.token()
 	description := &hostv1.CapturedVolume{Bytes: uint64(v.before.Size()), Token: token, Tracked: token != "" && token == v.volume.ParentToken}
-	return content{description: description, disk: storage.SparseFile{File: v.file}, check: v.check}, nil
+	return content{description: description, disk: storage.Sparse(v.file), check: v.check}, nil
 }
 
 // token stays the same until the file changes. The id of the boot tells hosts apart, and covers writes that a power cut
@@ -99,7 +99,7 @@ func (v fileView) open(context.Context) (content, error) {
 	if err != nil {
 		return content{}, err
 	}
-	return copiedContent(storage.SparseFile{File: v.scratch}, info.Size()), nil
+	return copiedContent(storage.Sparse(v.scratch), info.Size()), nil
 }
 
 func copiedContent(disk storage.RawDisk, size int64) content {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/share"
 )
@@ -46,7 +47,7 @@ func hasShareToTake(view view) bool {
 
 // prepareShares measures all shares before it copies one, so that together they fit into the spare space.
 func (c *capture) prepareShares(ctx context.Context) {
-	spareBytes, spaceErr := storage.SpareBytes(c.ScratchDir)
+	spareBytes, spaceErr := storage.SpareBytes(vfs.OS, c.ScratchDir)
 
 	var fitting []*shareView
 	for _, view := range c.views {

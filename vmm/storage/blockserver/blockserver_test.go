@@ -382,12 +382,12 @@ func TestTornLabelKeepsThePreviousOne(t *testing.T) {
 
 	// The slots are destroyed from the last to the first. One slot of a pair suffices.
 	for i, want := range []uint64{4, 4, 3, 3} {
-		if r, err := ReadLabel(dir); err != nil || r.Epoch.Index != want {
+		if r, err := ReadLabel(vfs.OS, dir); err != nil || r.Epoch.Index != want {
 			t.Fatalf("got %v (%v), want the epoch %d", r, err, want)
 		}
 		f.WriteAt([]byte("torn"), int64(3-i)*slotBytes+600)
 	}
-	if _, err := ReadLabel(dir); !errors.Is(err, errLabelDamaged) {
+	if _, err := ReadLabel(vfs.OS, dir); !errors.Is(err, errLabelDamaged) {
 		t.Fatalf("a file without a valid slot gives %v", err)
 	}
 }

@@ -310,7 +310,7 @@ type mirrorFile struct{ *copyFile }
 func (f mirrorFile) isDeleted() bool {
 	isUnlinked := func(file vfs.File) bool {
 		info, err := file.Info()
-		return err == nil && info.IsDeleted
+		return err == nil && info.Links == 0
 	}
 	return isUnlinked(f.disk) || isUnlinked(f.label)
 }

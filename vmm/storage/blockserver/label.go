@@ -2,25 +2,19 @@ package blockserver
 
 import (
 	"bytes"
-	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
-	"os"
 	"path/filepath"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -151,14 +145,16 @@ func CreateLabel(fsys vfs.FS, dir string, label *logv1.CopyLabel) error {
 }
 
 // CreateKey makes the copy in a directory one of several, unless it is already.
-func CreateKey(fsys vfs.FS, dir string) error {
+func CreateKey(fsys vfs.FS, dir string, random io.Reader) error {
 	path := filepath.Join(dir, keyFile)
 	if fsys.Find(path) == nil {
 		return nil
 	}
 
 	seed := make([]byte, ed25519.SeedSize)
-	rand.Read(seed) // never fails
+	if _, err := io.ReadFull(random, seed); err != nil {
+		return err
+	}
 	return durable.WriteFileIn(fsys, path, seed, 0o600)
 }
 
@@ -201,31 +197,22 @@ func UpdateLabel(fsys vfs.FS, dir string, change func(*logv1.CopyLabel) (*logv1.
 	return file.StoreLabel(next)
 }
 
-// MarkChanged waits until no block server has the copy in a directory, and logs its first size bytes as changed. The next
-// session then compares them with each mirror. The caller must keep the Supervisor from starting a block server.
-func MarkChanged(ctx context.Context, dir string, size uint64) error {
-	markChanged := func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+// MarkChanged logs the first size bytes of the copy in a directory as changed, or returns ErrServed. The next
+// session then compares them with each mirror.
+func MarkChanged(fsys vfs.FS, dir string, size uint64) error {
+	return UpdateLabel(fsys, dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
 		return replica.MarkChanged(label, replica.DefaultConfig(size)), nil
-	}
-
-	for {
-		err := UpdateLabel(vfs.OS, dir, markChanged)
-		if !errors.Is(err, ErrServed) {
-			return err
-		}
-		if ctx.Err() != nil {
-			return fmt.Errorf("%s: %w: %w", dir, err, ctx.Err())
-		}
-		time.Sleep(pollInterval)
-	}
+	})
 }
 
 // IsReplicated reports whether the copy in a directory has a key. Only a block server may write such a copy.
-func IsReplicated(dir string) bool { return hostfs.Exists(filepath.Join(dir, keyFile)) }
+func IsReplicated(fsys vfs.FS, dir string) bool {
+	return fsys.Find(filepath.Join(dir, keyFile)) == nil
+}
 
 // ReadLabel returns the label of the copy in a directory.
-func ReadLabel(dir string) (*logv1.CopyLabel, error) {
-	f, err := os.Open(filepath.Join(dir, LabelFile))
+func ReadLabel(fsys vfs.FS, dir string) (*logv1.CopyLabel, error) {
+	f, err := fsys.OpenRead(filepath.Join(dir, LabelFile))
 	if err != nil {
 		return nil, err
 	}
@@ -240,17 +227,17 @@ func ReadLabel(dir string) (*logv1.CopyLabel, error) {
 }
 
 // ReadPublicKey returns the key with which the copy in a directory accepts streams.
-func ReadPublicKey(dir string) (ed25519.PublicKey, error) {
-	key, err := readKey(dir)
+func ReadPublicKey(fsys vfs.FS, dir string) (ed25519.PublicKey, error) {
+	key, err := readKey(fsys, dir)
 	if err != nil {
 		return nil, err
 	}
 	return key.Public().(ed25519.PublicKey), nil
 }
 
-func readKey(dir string) (ed25519.PrivateKey, error) {
+func readKey(fsys vfs.FS, dir string) (ed25519.PrivateKey, error) {
 	path := filepath.Join(dir, keyFile)
-	seed, err := vmdir.ReadFile(path, 2*ed25519.SeedSize)
+	seed, err := vfs.ReadFile(fsys, path, 2*ed25519.SeedSize)
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
 package blockserver
 
 import (
+	"crypto/rand"
 	"os"
 	"path/filepath"
 	"testing"
@@ -15,7 +16,7 @@ func TestInstalledProgramServesUntilAnUpgradeReplacesIt(t *testing.T) {
 	s, err := NewSupervisor(Config{Dir: filepath.Join(dir, "b"), Program: path})
 	check(t, err)
 	nextSteps := func() (steps shim.Steps) {
-		check(t, s.AddStep(&steps, GuestDisk{Name: NewGuestName(), Path: filepath.Join(dir, "disk")}))
+		check(t, s.AddStep(&steps, GuestDisk{Name: NewGuestName(rand.Reader), Path: filepath.Join(dir, "disk")}))
 		return steps
 	}
 

@@ -2,6 +2,7 @@ package blockserver
 
 import (
 	"bytes"
+	"crypto/rand"
 	"errors"
 	"io"
 	"log/slog"
@@ -105,7 +106,7 @@ func newHost(t testing.TB, user *shim.User, label *logv1.CopyLabel) *host {
 	check(t, os.WriteFile(h.disk(), nil, 0o600))
 	check(t, os.Truncate(h.disk(), sizeMiB<<20))
 	check(t, CreateLabel(vfs.OS, h.dir, label))
-	check(t, CreateKey(vfs.OS, h.dir))
+	check(t, CreateKey(vfs.OS, h.dir, rand.Reader))
 	h.port, err = net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	h.restartDaemon()
@@ -138,13 +139,13 @@ func (h *host) content() []byte {
 }
 
 func (h *host) report() *logv1.ReplicationReport {
-	key, err := ReadPublicKey(h.dir)
+	key, err := ReadPublicKey(vfs.OS, h.dir)
 	check(h.t, err)
 	return &logv1.ReplicationReport{Key: key}
 }
 
 func (h *host) label() *logv1.CopyLabel {
-	label, err := ReadLabel(h.dir)
+	label, err := ReadLabel(vfs.OS, h.dir)
 	check(h.t, err)
 	return label
 }
@@ -271,7 +272,7 @@ type guest struct {
 
 // startServer starts the block server of a guest as a shim would. The guest may not run before activate.
 func (r *rig) startServer(isFile bool) (g *guest, path string) {
-	g = &guest{t: r.t, name: NewGuestName()}
+	g = &guest{t: r.t, name: NewGuestName(rand.Reader)}
 	path = filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
 	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user, r.proxied, r.probeMark}))

@@ -40,7 +40,7 @@ const (
 // OpenSaved opens the archive at a path, and durably creates it and its directory if they are missing.
 func OpenSaved(fsys vfs.FS, path string) (vfs.File, error) {
 	dir := filepath.Dir(path)
-	if err := fsys.Mkdir(dir); err != nil {
+	if err := fsys.Mkdir(dir, 0o700); err != nil {
 		return nil, err
 	}
 	f, err := fsys.Open(path, os.O_CREATE|unix.O_NOFOLLOW)

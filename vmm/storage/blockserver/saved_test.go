@@ -3,6 +3,7 @@ package blockserver
 import (
 	"archive/tar"
 	"bytes"
+	"crypto/rand"
 	"errors"
 	"io"
 	"os"
@@ -187,7 +188,7 @@ func TestReceiverFollowsANewKey(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, testUser())
 	check(t, os.Remove(filepath.Join(r.mirror.dir, keyFile)))
-	check(t, CreateKey(vfs.OS, r.mirror.dir))
+	check(t, CreateKey(vfs.OS, r.mirror.dir, rand.Reader))
 	r.with(func() {
 		r.desired = proto.CloneOf(r.desired)
 		r.desired.Version++

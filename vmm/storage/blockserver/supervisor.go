@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
+	"encoding/base32"
 	"fmt"
 	"io"
 	"log/slog"
@@ -70,7 +70,11 @@ const (
 )
 
 // NewGuestName returns a name for the block server of one disk in one start of a VM.
-func NewGuestName() string { return guestPrefix + rand.Text()[:socketNameLength-len(guestPrefix)] }
+func NewGuestName(random io.Reader) string {
+	var name [socketNameLength]byte
+	_, _ = io.ReadFull(random, name[:]) // never fails
+	return (guestPrefix + base32.StdEncoding.EncodeToString(name[:]))[:socketNameLength]
+}
 
 // failureTime is how long a failure of a writer's disk is reported.
 const failureTime = 2 * time.Minute

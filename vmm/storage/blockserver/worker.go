@@ -391,7 +391,7 @@ func (w *worker) identifyFiles() fileSet {
 		return st.Ino
 	}
 
-	key, _ := readKey(w.want.Dir) // the report of the copy has the error
+	key, _ := readKey(vfs.OS, w.want.Dir) // the report of the copy has the error
 	return fileSet{diskInode: inodeOf(DiskFile), labelInode: inodeOf(LabelFile), key: string(key)}
 }
 
@@ -407,7 +407,7 @@ func (w *worker) sendDesired(conn *net.UnixConn, desired *logv1.DesiredVolume) e
 	}
 
 	// From now on, Supervisor.Accept finds the receiver by its key.
-	key, err := readKey(w.want.Dir)
+	key, err := readKey(vfs.OS, w.want.Dir)
 	if err != nil {
 		return err
 	}
@@ -455,7 +455,7 @@ func (w *worker) sendCopy(conn *net.UnixConn) error {
 
 	cmd := command{Begin: true}
 	if w.want.isMirror() {
-		key, err := readKey(w.want.Dir)
+		key, err := readKey(vfs.OS, w.want.Dir)
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"testing"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -45,7 +46,7 @@ func TestLayoutFollowsSize(t *testing.T) {
 					t.Errorf("the superblock lacks %q (error: %v):\n%s", want, err, superblock)
 				}
 			}
-			if used := hostfs.Usage(file.Name()); used > c.size/4 || used > 32<<20 {
+			if used := hostfs.Usage(vfs.OS, file.Name()); used > c.size/4 || used > 32<<20 {
 				t.Errorf("the file uses %d bytes", used)
 			}
 		})

@@ -1,47 +1,49 @@
 package hostfs
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // CopyFile copies a file to a new one, by reflink if possible and otherwise as a sparse copy. The caller syncs the copy.
-func CopyFile(ctx context.Context, from, to string) error {
-	in, err := os.OpenFile(from, os.O_RDONLY|unix.O_NOFOLLOW, 0)
+func CopyFile(ctx context.Context, fsys vfs.FS, from, to string) error {
+	in, err := fsys.OpenRead(from)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
 
-	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
+	out, err := fsys.Open(to, os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW)
 	if err != nil {
 		return err
 	}
 	defer out.Close() // after a failure; the other paths return the error of Close
 
-	info, err := in.Stat()
+	info, err := in.Info()
 	if err != nil {
 		return err
 	}
 
-	if err := unix.IoctlFileClone(int(out.Fd()), int(in.Fd())); err == nil {
+	if err := out.Reflink(in); err == nil {
 		return out.Close()
 	}
 
-	err = EachBlock(ctx, in, info.Size(), func(at int64, block []byte) error {
+	err = EachBlock(ctx, in, info.Size, func(at int64, block []byte) error {
 		_, err := out.WriteAt(block, at)
 		return err
 	})
 
 	// The size covers a hole at the end.
-	return errors.Join(err, out.Truncate(info.Size()), out.Close())
+	return errors.Join(err, out.Truncate(info.Size), out.Close())
 }
 
 const blockSize = 64 << 10
@@ -49,7 +51,7 @@ const blockSize = 64 << 10
 // EachBlock calls visit with every block of a file that begins before size and is not all zeros. Blocks are aligned,
 // have up to 64 KiB, and are valid until visit returns. Holes are not even read. A file that is
 // smaller than size at the end is an error.
-func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64, block []byte) error) error {
+func EachBlock(ctx context.Context, in vfs.File, size int64, visit func(at int64, block []byte) error) error {
 	buf := make([]byte, blockSize)
 	for at := int64(0); at < size; {
 		if err := ctx.Err(); err != nil {
@@ -57,7 +59,7 @@ func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64
 		}
 
 		// A file system that can't find holes returns another error, and then each block is read.
-		dataOffset, err := unix.Seek(int(in.Fd()), at, unix.SEEK_DATA)
+		dataOffset, err := in.NextData(at)
 		if errors.Is(err, unix.ENXIO) {
 			break // a hole up to the end
 		}
@@ -81,12 +83,12 @@ func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64
 	}
 
 	// The part that a truncation has removed looks like a hole.
-	info, err := in.Stat()
+	info, err := in.Info()
 	if err != nil {
 		return err
 	}
-	if info.Size() < size {
-		return fmt.Errorf("%s has shrunk from %d to %d bytes while it was read", in.Name(), size, info.Size())
+	if info.Size < size {
+		return fmt.Errorf("%s has shrunk from %d to %d bytes while it was read", in.Name(), size, info.Size)
 	}
 	return nil
 }
@@ -114,7 +116,7 @@ func punchZeros(ctx context.Context, file *os.File) error {
 	}
 
 	var dataEnd int64 // of the last page with data
-	err = EachBlock(ctx, file, info.Size(), func(at int64, block []byte) error {
+	err = EachBlock(ctx, vfs.OSFile{File: file}, info.Size(), func(at int64, block []byte) error {
 		for page := range slices.Chunk(block, os.Getpagesize()) {
 			if !IsZero(page) {
 				if err := punchHole(file, dataEnd, at); err != nil {
@@ -147,24 +149,14 @@ func punchHole(file *os.File, start, end int64) error {
 
 // IsZero reports whether all bytes of b are zero.
 func IsZero(b []byte) bool {
-	for _, c := range b {
-		if c != 0 {
-			return false
-		}
-	}
-	return true
+	return len(b) == 0 || (b[0] == 0 && bytes.Equal(b[1:], b[:len(b)-1])) // bytes.Equal compares many bytes at once
 }
 
 // Usage returns the bytes allocated to a file or directory tree. Files that can't be examined count as empty.
-func Usage(path string) (bytes int64) {
-	const statBlockBytes = 512 // the unit of Stat_t.Blocks on each file system
-
-	_ = filepath.WalkDir(path, func(file string, _ os.DirEntry, err error) error {
-		var stat unix.Stat_t
-		if err == nil && unix.Lstat(file, &stat) == nil {
-			bytes += stat.Blocks * statBlockBytes
-		}
+func Usage(fsys vfs.FS, path string) (allocated int64) {
+	_ = vfs.Walk(fsys, path, func(_ string, info vfs.Info) error {
+		allocated += info.AllocatedBytes
 		return nil
 	})
-	return bytes
+	return allocated
 }

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/ext4"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -74,7 +75,7 @@ func (c *copier) readContent(ctx context.Context, f *file, write func(at int64, 
 	defer opened.Close()
 
 	size := int64(f.stat.Size)
-	return hostfs.EachBlock(ctx, opened, size, func(at int64, data []byte) error {
+	return hostfs.EachBlock(ctx, vfs.OSFile{File: opened}, size, func(at int64, data []byte) error {
 		data = data[:min(int64(len(data)), max(size-at, 0))] // the file may have grown
 		endOfRun := func(from int, isZero bool) int {
 			for from < len(data) && hostfs.IsZero(data[from:min(from+ext4.BlockSize, len(data))]) == isZero {

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/ext4"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -92,7 +93,7 @@ func describeTree(root string) map[string]string {
 			sum := sha256.New()
 			opened := must(os.Open(path))
 			defer opened.Close()
-			check(hostfs.EachBlock(context.Background(), opened, stat.Size, func(at int64, block []byte) error {
+			check(hostfs.EachBlock(context.Background(), vfs.OSFile{File: opened}, stat.Size, func(at int64, block []byte) error {
 				fmt.Fprint(sum, at)
 				_, err := sum.Write(block)
 				return err
@@ -191,7 +192,7 @@ func TestCopyKeepsAllThatAGuestSees(t *testing.T) {
 	check(errors.Join(sparse.Truncate(7<<30), sparse.Close()))
 
 	disk := copyOf(t, dir)
-	if used := hostfs.Usage(disk); used > 32<<20 {
+	if used := hostfs.Usage(vfs.OS, disk); used > 32<<20 {
 		t.Errorf("the disk uses %d bytes", used)
 	}
 	wantSameTree(t, dir, disk)
@@ -236,7 +237,7 @@ func TestImageIsCopiedAsItIsAndStaysSparse(t *testing.T) {
 	if !bytes.Equal(must(os.ReadFile(disk)), must(os.ReadFile(image.Name()))) {
 		t.Error("the copy differs")
 	}
-	if used := hostfs.Usage(disk); used > 1<<20 {
+	if used := hostfs.Usage(vfs.OS, disk); used > 1<<20 {
 		t.Errorf("the disk uses %d bytes", used)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -106,7 +107,7 @@ func copyShifted(ctx context.Context, to, from *os.File, shift int64) error {
 		return err
 	}
 
-	return hostfs.EachBlock(ctx, from, info.Size(), func(at int64, block []byte) error {
+	return hostfs.EachBlock(ctx, vfs.OSFile{File: from}, info.Size(), func(at int64, block []byte) error {
 		if at+shift < 0 {
 			return nil
 		}
@@ -118,7 +119,7 @@ func copyShifted(ctx context.Context, to, from *os.File, shift int64) error {
 // checksum returns the checksum of the first size bytes of a file, and copies them unless to is nil.
 func checksum(ctx context.Context, from *os.File, size int64, to *os.File) (uint32, error) {
 	sum := crc32.NewIEEE()
-	err := hostfs.EachBlock(ctx, from, size, func(at int64, block []byte) error {
+	err := hostfs.EachBlock(ctx, vfs.OSFile{File: from}, size, func(at int64, block []byte) error {
 		// The last block may reach beyond size, into the stored checksum.
 		remaining := max(size-at, 0)
 		if int64(len(block)) > remaining {

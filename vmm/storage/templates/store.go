@@ -26,6 +26,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -306,7 +307,7 @@ func (s *Store) create(ctx context.Context, recipe Recipe) error {
 	if _, err := os.Stat(s.pathOf(recipe.Name)); err == nil {
 		return nil // another daemon has created it
 	}
-	if err := storage.CheckFreeSpace(s.dir, minFreeBytes); err != nil {
+	if err := storage.CheckFreeSpace(vfs.OS, s.dir, minFreeBytes); err != nil {
 		return err
 	}
 

@@ -143,9 +143,11 @@ func MkdirAllIn(tree Tree, path string, perm fs.FileMode) error {
 	isRoot := parent == path
 
 	err := tree.Find(path)
-	isMissing := errors.Is(err, fs.ErrNotExist)
-	if !isMissing || isRoot {
+	if err == nil || isRoot {
 		return tree.Mkdir(path, perm) // creates nothing, but reports a path that is not a directory
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 
 	if err := MkdirAllIn(tree, parent, perm); err != nil {

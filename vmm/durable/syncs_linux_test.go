@@ -61,7 +61,7 @@ var guardedSyncs = []guardedSync{
 	{dir: "vmm/storage", function: "Volumes.growFile", code: "f.Sync()", test: "TestGrownFileSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.write", code: "s.sys.SyncTree(tmp)", test: "TestSnapshotSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.commit", code: "durable.RenameIn(s.sys, ", without: "s.sys.Rename(", test: "TestSnapshotSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "Volumes.loadDisk", code: "v.sys.SyncTree(path)", test: "TestRestoredVolumeSurvivesPowerCut"},
+	{dir: "vmm/storage", function: "padFile", code: "fsys.SyncTree(path)", test: "TestRestoredVolumeSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.install", code: "v.sys.SyncTree(filepath.Join(tmp, name))", test: "TestReceivedDirectorySurvivesPowerCut"},
 	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", testDir: "vmm/storage", test: "TestEpochSurvivesPowerCut"},
 

@@ -98,7 +98,8 @@ func (h *Host) ReadDisk(ctx context.Context, volume string, send func(*logv1.Vol
 	}
 
 	err = storage.SendDisk(ctx, vfs.OS, path, checkUnchanged, send)
-	if errors.Is(err, unix.EIO) && blockserver.IsReplicated(vfs.OS, filepath.Dir(path)) {
+	isReplicated, _ := blockserver.IsReplicated(vfs.OS, filepath.Dir(path)) // only the advice depends on it
+	if errors.Is(err, unix.EIO) && isReplicated {
 		return fmt.Errorf("%w: %w; 'blixard volume verify' replaces unreadable blocks from another copy", storage.ErrTransfer, err)
 	}
 	return err

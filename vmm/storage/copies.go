@@ -105,13 +105,13 @@ func (v *Volumes) checkCopy(desired *logv1.DesiredVolume) error {
 
 // checkNotOutdated returns replica.ErrOutdated if a file of a volume has gone back in time.
 func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
-	label, err := blockserver.ReadLabel(v.sys, v.dirOf(uid))
-	if err != nil {
-		return nil // a damaged label must not prevent a backup
+	label, err := v.readLabel(uid)
+	if label == nil { // a damaged label must not prevent a backup
+		return err
 	}
 
 	_, err = v.faultOf(uid, label, v.desiredForCopy(uid, copyID))
-	if errors.Is(err, replica.ErrOutdated) {
+	if errors.Is(err, replica.ErrOutdated) || isUnknown(err) {
 		return err
 	}
 	return nil
@@ -202,7 +202,7 @@ func (v *Volumes) isServable(record volumeRecord) bool {
 	if v.busy[uid] != "" {
 		return false
 	}
-	if !blockserver.IsReplicated(v.sys, v.dirOf(uid)) {
+	if isReplicated, _ := v.isReplicated(uid); !isReplicated { // the report of the volume has the error
 		return false
 	}
 

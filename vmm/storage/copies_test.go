@@ -88,8 +88,8 @@ func TestLateAssignmentCreatesNoWithdrawnMirror(t *testing.T) {
 			h.reconcile(list...)
 
 			_, err := h.AcquireIncoming("vm", volumeMount(desiredCopy(7, false), false))
-			if err == nil || h.exists("1-1") {
-				t.Errorf("the start has the error %v, and the mirror exists: %t", err, h.exists("1-1"))
+			if err == nil || h.mayExist("1-1") {
+				t.Errorf("the start has the error %v, and the mirror exists: %t", err, h.mayExist("1-1"))
 			}
 		})
 	}

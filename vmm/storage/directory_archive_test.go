@@ -66,7 +66,7 @@ func finishArchive(t *testing.T, directory *DirectoryCopy) (archive *os.File, co
 
 func unpackDirectory(t *testing.T, archive *os.File, hypervisor *shim.User) (string, error) {
 	dir := t.TempDir()
-	return dir, unpackArchive(t.Context(), archive, fileSize(vfs.OS, archive.Name()), dir, hypervisor, func(what, name string) { t.Errorf("%s %s was left out", what, name) })
+	return dir, unpackArchive(t.Context(), archive, fileSize(archive.Name()), dir, hypervisor, func(what, name string) { t.Errorf("%s %s was left out", what, name) })
 }
 
 func TestArchiveIsReadByTarAndByTheHost(t *testing.T) {
@@ -174,7 +174,7 @@ func TestDeviceIsArchivedButNotRestored(t *testing.T) {
 	archive := archiveDirectory(t, Archiver{}, source)
 	restored := t.TempDir()
 	leftOut := ""
-	err := unpackArchive(t.Context(), archive, fileSize(vfs.OS, archive.Name()), restored, nil, func(what, name string) { leftOut += what + " " + name })
+	err := unpackArchive(t.Context(), archive, fileSize(archive.Name()), restored, nil, func(what, name string) { leftOut += what + " " + name })
 	if leftOut != "the device device" {
 		t.Errorf("the restore has reported %q", leftOut)
 	}

@@ -66,8 +66,8 @@ func FillDisk(ctx context.Context, store *artifact.Store, d *blixardv1.Disk) Fil
 // CreateReadOnlyDisk atomically creates a read-only disk of a spec in the directory of its VM, unless it exists.
 func CreateReadOnlyDisk(ctx context.Context, store *artifact.Store, state string, disk *blixardv1.Disk) error {
 	path := DiskPath(state, disk.Name)
-	if hostfs.Exists(path) {
-		return nil
+	if exists, err := vfs.Exists(vfs.OS, path); err != nil || exists {
+		return err
 	}
 
 	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {

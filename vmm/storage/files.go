@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -25,7 +26,11 @@ func isTemporary(name string) bool { return strings.HasSuffix(name, tempSuffix) 
 
 // listTemporary returns the paths in a directory that have temporary names. The directory may be missing.
 func listTemporary(fsys vfs.FS, dir string) (paths []string, _ error) {
-	entries, _ := fsys.ReadDir(dir)
+	entries, err := fsys.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+
 	for _, entry := range entries {
 		if isTemporary(entry.Name) {
 			paths = append(paths, filepath.Join(dir, entry.Name))
@@ -34,9 +39,18 @@ func listTemporary(fsys vfs.FS, dir string) (paths []string, _ error) {
 	return paths, nil
 }
 
-func has(fsys vfs.FS, path string) bool {
-	exists, _ := vfs.Exists(fsys, path)
-	return exists
+// mayExist reports whether a path exists, or can't be examined. It suits a caller that then keeps the path, or fails on it.
+func mayExist(fsys vfs.FS, path string) bool {
+	exists, err := vfs.Exists(fsys, path)
+	return exists || err != nil
+}
+
+// isUnknown reports whether an error leaves open what a file is or has, as EIO and EMFILE do. Each other error shows that
+// the file is missing or damaged, so that a second attempt would find the same.
+func isUnknown(err error) bool {
+	number, isOfKernel := errors.AsType[unix.Errno](err)
+	lasting := []unix.Errno{unix.ENOENT, unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.ENXIO, unix.EACCES}
+	return isOfKernel && !slices.Contains(lasting, number)
 }
 
 // removeTemporary removes what an operation has left under a temporary name. After a success, that name is gone already.
@@ -63,23 +77,19 @@ func IsUntouched(before, after os.FileInfo) bool {
 	return os.SameFile(before, after) && !wasModified(before, after)
 }
 
-// regularSize returns the size of a regular file. isRegular is false for a path that is missing or something else.
-func regularSize(fsys vfs.FS, path string) (size int64, isRegular bool) {
+// regularSize returns the size of a regular file, or notRegular for a path that is missing or something else.
+func regularSize(fsys vfs.FS, path string) (int64, error) {
 	info, err := fsys.Lstat(path)
-	if err != nil || !info.IsRegular {
-		return 0, false
+	if isUnknown(err) {
+		return notRegular, err
 	}
-	return info.Size, true
+	if !info.IsRegular {
+		return notRegular, nil
+	}
+	return info.Size, nil
 }
 
-// fileSize returns the size of a file, or 0 if it can't be examined.
-func fileSize(fsys vfs.FS, path string) int64 {
-	info, err := fsys.Lstat(path)
-	if err != nil {
-		return 0
-	}
-	return info.Size
-}
+const notRegular = -1
 
 // truncate changes the size of a file, without a sync.
 func truncate(fsys vfs.FS, path string, size int64) error {
@@ -90,43 +100,50 @@ func truncate(fsys vfs.FS, path string, size int64) error {
 	return errors.Join(file.Truncate(size), file.Close())
 }
 
-// padFile durably appends zeros to a file that is smaller than size.
-func padFile(fsys vfs.FS, path string, size int64) error {
-	if fileSize(fsys, path) >= size {
-		return nil
+// padFile durably appends zeros to a file that is smaller than minSize, and returns its size.
+func padFile(fsys vfs.FS, path string, minSize int64) (int64, error) {
+	size, err := regularSize(fsys, path)
+	if err != nil {
+		return 0, err
 	}
-	if err := truncate(fsys, path, size); err != nil {
-		return err
+	if size < minSize {
+		if err := truncate(fsys, path, minSize); err != nil {
+			return 0, err
+		}
 	}
-	return fsys.SyncTree(path)
+
+	// An earlier attempt may have grown the file without a sync.
+	return max(size, minSize), fsys.SyncTree(path)
 }
 
 // hasSameContent reports whether two files are readable and equal.
-func hasSameContent(ctx context.Context, fsys vfs.FS, a, b string) bool {
-	if fileSize(fsys, a) != fileSize(fsys, b) {
+func hasSameContent(ctx context.Context, fsys vfs.FS, pathA, pathB string) bool {
+	a, err := fsys.OpenRead(pathA)
+	if err != nil {
+		return false
+	}
+	defer a.Close()
+
+	b, err := fsys.OpenRead(pathB)
+	if err != nil {
+		return false
+	}
+	defer b.Close()
+
+	infoA, errA := a.Info()
+	infoB, errB := b.Info()
+	if errors.Join(errA, errB) != nil || infoA.Size != infoB.Size {
 		return false
 	}
 
 	// Each direction skips the holes of one file.
-	return hasBlocksOf(ctx, fsys, a, b) && hasBlocksOf(ctx, fsys, b, a)
+	return hasBlocksOf(ctx, a, b, infoA.Size) && hasBlocksOf(ctx, b, a, infoA.Size)
 }
 
 // hasBlocksOf reports whether a file has each block of another one that is not all zeros.
-func hasBlocksOf(ctx context.Context, fsys vfs.FS, path, other string) bool {
-	file, err := fsys.OpenRead(path)
-	if err != nil {
-		return false
-	}
-	defer file.Close()
-
-	source, err := fsys.OpenRead(other)
-	if err != nil {
-		return false
-	}
-	defer source.Close()
-
+func hasBlocksOf(ctx context.Context, file, source vfs.File, size int64) bool {
 	var got bytes.Buffer
-	err = hostfs.EachBlock(ctx, source, fileSize(fsys, other), func(at int64, want []byte) error {
+	err := hostfs.EachBlock(ctx, source, size, func(at int64, want []byte) error {
 		got.Reset()
 		section := io.NewSectionReader(file, at, int64(len(want)))
 		if _, err := got.ReadFrom(section); err != nil {

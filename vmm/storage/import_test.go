@@ -136,7 +136,7 @@ func TestUploadedQcow2BecomesSparseRawVolume(t *testing.T) {
 	defer image.Close()
 	var stream bytes.Buffer
 	send := partWriter(&stream)
-	header := &logv1.VolumeHeader{Format: qcow2Format, SizeMib: 8, Bytes: uint64(fileSize(vfs.OS, image.Name()))}
+	header := &logv1.VolumeHeader{Format: qcow2Format, SizeMib: 8, Bytes: uint64(fileSize(image.Name()))}
 	sum, err := sendContent(t.Context(), Sparse(image), header, send)
 	mustSucceed(t, err)
 	mustSucceed(t, send(sum.endMessage()))

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
@@ -30,10 +32,11 @@ func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if _, err := v.sys.ReadDir(v.root); err != nil {
+	uids, err := v.listUIDs()
+	if err != nil {
 		return nil, fmt.Errorf("list the volumes: %w", err)
 	}
-	v.reread(v.allUIDs()...)
+	v.reread(uids...)
 	return v.inventory(), nil
 }
 
@@ -78,13 +81,19 @@ func (v *Volumes) fileBytes(uid string) int64 {
 	return info.Size
 }
 
-// allUIDs returns the volumes that have a directory or a desired state, or are in the inventory.
+// allUIDs is listUIDs for a caller that runs again later. After an error it lacks only volumes that others have created.
 func (v *Volumes) allUIDs() []string {
+	uids, err := v.listUIDs()
+	warnIfError(v.log, "failed to list the volumes", err)
+	return uids
+}
+
+// listUIDs returns the volumes that have a directory or a desired state, or are in the inventory.
+func (v *Volumes) listUIDs() ([]string, error) {
 	uids := slices.Collect(maps.Keys(v.desired))
 	uids = slices.AppendSeq(uids, maps.Keys(v.listed))
 
 	entries, err := v.sys.ReadDir(v.root)
-	warnIfError(v.log, "failed to list the volumes", err)
 	for _, entry := range entries {
 		if entry.IsDir && !strings.HasSuffix(entry.Name, tempSuffix) {
 			uids = append(uids, entry.Name)
@@ -92,14 +101,26 @@ func (v *Volumes) allUIDs() []string {
 	}
 
 	slices.Sort(uids)
-	return slices.Compact(uids)
+	return slices.Compact(uids), err
 }
 
 // reread updates some volumes in the inventory. A volume that was listed once is never created again.
 func (v *Volumes) reread(uids ...string) {
 	for _, uid := range uids {
+		var exists bool
+		var err error
+		if CheckUID(uid) == nil {
+			exists, err = vfs.Exists(v.sys, v.dirOf(uid))
+		}
+
 		switch {
-		case v.Has(uid):
+		case err != nil: // the volume is neither gone nor known to exist, so its entry stays
+			v.log.Warn("failed to look for a volume; trying again", "err", err)
+			v.pending[uid] = true
+			if v.listed[uid].report == nil && v.mustExist(uid) {
+				v.listed[uid] = listedVolume{report: &logv1.VolumeReport{Uid: uid, Error: strings.ToValidUTF8(err.Error(), "?")}}
+			}
+		case exists:
 			listed := v.readVolume(uid)
 			v.listed[uid] = listed
 			v.existed[uid] = !listed.report.Arriving
@@ -117,22 +138,29 @@ func (v *Volumes) reread(uids ...string) {
 	}
 }
 
+// mustExist reports whether a volume that is not in the inventory has had a directory. Otherwise a report would tell the
+// cluster that the volume was created.
+func (v *Volumes) mustExist(uid string) bool {
+	desired := v.desired[uid]
+	return desired == nil || desired.Created || desired.Remove
+}
+
 // readVolume reads the files of a volume that has a directory. Errors go into the report.
 func (v *Volumes) readVolume(uid string) listedVolume {
 	fileBytes := v.fileBytes(uid)
-	isReplicated := blockserver.IsReplicated(v.sys, v.dirOf(uid))
+	isReplicated, keyErr := v.isReplicated(uid)
 
 	report, err := v.inspect(uid)
 	if report == nil {
 		report = &logv1.VolumeReport{Uid: uid}
 	}
-	report.Absent = errors.Is(err, ErrMissing) && !isReplicated
+	report.Absent = errors.Is(err, ErrMissing) && !isReplicated && keyErr == nil
 
 	// The report has one error. A loss of data comes first, and then the failure to reconcile.
 	report.Error = v.failed[uid]
 	if errors.Is(err, ErrShrunk) {
 		report.Error = err.Error()
-	} else if err != nil {
+	} else if err := cmp.Or(err, keyErr); err != nil {
 		keepFirstError(report, err)
 	}
 

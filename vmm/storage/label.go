@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"errors"
+	"os"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -22,6 +23,33 @@ func firstLabel(desired *logv1.DesiredVolume) *logv1.CopyLabel {
 		return &logv1.CopyLabel{}
 	}
 	return &logv1.CopyLabel{LastWriteEpoch: desired.Epoch, InSyncCopies: desired.InSyncCopies}
+}
+
+// isReplicated reports whether only a block server may write a volume.
+func (v *Volumes) isReplicated(uid string) (bool, error) {
+	return blockserver.IsReplicated(v.sys, v.dirOf(uid))
+}
+
+// readLabel returns the label of a volume, or nil if it is missing or damaged. Such a label fails when the volume is opened.
+func (v *Volumes) readLabel(uid string) (*logv1.CopyLabel, error) {
+	label, err := blockserver.ReadLabel(v.sys, v.dirOf(uid))
+	if isUnknown(err) {
+		return nil, err
+	}
+	return label, nil
+}
+
+// settleLabel makes the label of a volume with one copy read as it would after a power cut. A failed write or a killed daemon
+// may have left an epoch that is only in the cache, and storeEpoch would take that as stored. Block servers settle their own labels.
+func (v *Volumes) settleLabel(desired *logv1.DesiredVolume) error {
+	if desired.Replication != nil {
+		return nil
+	}
+	err := blockserver.SettleLabel(v.sys, v.dirOf(desired.Uid))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
@@ -46,10 +74,11 @@ func (v *Volumes) storeEpoch(desired *logv1.DesiredVolume) error {
 	dir := v.dirOf(desired.Uid)
 	isUnchanged := next == label
 	if isUnchanged {
-		if blockserver.IsReplicated(v.sys, dir) { // the replication has begun after this epoch
+		isReplicated, err := v.isReplicated(desired.Uid)
+		if isReplicated { // the replication has begun after this epoch
 			return replica.ErrStaleDesiredState
 		}
-		return nil
+		return err
 	}
 
 	// The label is computed again, because a block server may have changed it before UpdateLabel has the lock.
@@ -92,7 +121,10 @@ func (v *Volumes) AwaitBlockServers(ctx context.Context, mounts []*logv1.VolumeC
 
 // awaitEndOfReplication waits while a block server keeps a guest from opening a volume directly.
 func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.DesiredVolume) {
-	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.sys, v.dirOf(assigned.Uid)) {
+	if !v.Has(assigned.GetUid()) {
+		return
+	}
+	if isReplicated, _ := v.isReplicated(assigned.Uid); !isReplicated { // Acquire repeats the call
 		return
 	}
 

@@ -30,6 +30,9 @@ import (
 // ErrInUse means that a process holds a lock on a disk.
 var ErrInUse = errors.New("another process uses the disk")
 
+// mayBeInUse reports whether the error of a check shows a lock, or leaves that open.
+func mayBeInUse(err error) bool { return errors.Is(err, ErrInUse) || isUnknown(err) }
+
 func inUseError(locked string) error {
 	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %s' shows on that host", ErrInUse, locked, advice.Word(locked))
 }
@@ -72,20 +75,27 @@ const minDiskBytes = 1 << 20
 
 // CheckDisksUnlocked returns ErrInUse if a process has a lock on a disk, or on any disk below a directory.
 func CheckDisksUnlocked(fsys vfs.FS, root string) (first error) {
-	// A missing or damaged disk must remain deletable.
-	_ = vfs.Walk(fsys, root, func(path string, info vfs.Info) error {
+	walkErr := vfs.Walk(fsys, root, func(path string, info vfs.Info) error {
 		isDisk := info.IsRegular && (path == root || info.Size >= minDiskBytes)
 		if isDisk && first == nil {
 			first = checkLocks(fsys, path, vfs.File.AreBytesLocked, vfs.File.IsLocked)
 		}
 		return nil
 	})
+
+	// A missing or damaged disk must remain deletable.
+	if first == nil && isUnknown(walkErr) {
+		return walkErr
+	}
 	return first
 }
 
-// checkLocks opens a file, and returns ErrInUse if one of the tests finds a lock. A file that can't be opened passes.
+// checkLocks opens a file, and returns ErrInUse if one of the tests finds a lock. A missing or damaged file passes.
 func checkLocks(fsys vfs.FS, path string, tests ...func(vfs.File) (bool, error)) error {
 	f, err := fsys.OpenRead(path)
+	if isUnknown(err) {
+		return err
+	}
 	if err != nil {
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -99,7 +100,7 @@ const unmeasured = -1
 func (l *Orphans) Add(path string, orphan Orphan) error {
 	orphan.Time = l.sys.Now().UTC()
 	orphan.Bytes = unmeasured
-	if _, isRegular := regularSize(l.sys, path); isRegular || orphan.Expiry == nil {
+	if size, _ := regularSize(l.sys, path); size != notRegular || orphan.Expiry == nil {
 		orphan.Bytes = hostfs.Usage(l.sys, path)
 	}
 	size, err := SizeToRecord(l.sys, path, orphan.FileBytes)
@@ -125,7 +126,7 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	data := filepath.Join(tmp, orphanData)
 	if err := durable.RenameIn(l.sys, path, data); err != nil {
 		// If only the sync has failed, the data are in tmp, and keep their description.
-		if !has(l.sys, data) {
+		if !mayExist(l.sys, data) {
 			err = errors.Join(err, l.sys.Remove(filepath.Join(tmp, orphanFile)), l.sys.Remove(tmp))
 		}
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
@@ -181,26 +182,34 @@ func recoverOrphansIn(fsys vfs.FS, root string) error {
 
 	incomplete, err := listTemporary(fsys, root)
 	for _, tmp := range incomplete {
-		if has(fsys, filepath.Join(tmp, orphanData)) {
-			err = errors.Join(err, durable.RenameIn(fsys, tmp, strings.TrimSuffix(tmp, tempSuffix)))
-		} else {
-			err = errors.Join(err, fsys.RemoveAll(tmp))
-		}
+		err = errors.Join(err, recoverOrphan(fsys, tmp))
+	}
+	return err
+}
+
+func recoverOrphan(fsys vfs.FS, tmp string) error {
+	_, err := fsys.Lstat(filepath.Join(tmp, orphanData))
+	if err == nil {
+		return durable.RenameIn(fsys, tmp, strings.TrimSuffix(tmp, tempSuffix))
+	}
+	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) { // a scratch file is not a directory
+		return fsys.RemoveAll(tmp)
 	}
 	return err
 }
 
 // readOrphan returns the description in a directory. If that is unreadable, Reason has the error.
-func readOrphan(fsys vfs.FS, dir string) (orphan Orphan) {
+func readOrphan(fsys vfs.FS, dir string) (orphan Orphan, _ error) {
 	content, err := vfs.ReadFile(fsys, filepath.Join(dir, orphanFile), maxRecordBytes)
 	if err != nil {
-		return Orphan{Reason: err.Error()}
+		return Orphan{Reason: err.Error()}, err
 	}
 	if err := json.Unmarshal(content, &orphan); err != nil {
 		orphan.Reason = err.Error()
 		orphan.Expiry = nil
+		return orphan, err
 	}
-	return orphan
+	return orphan, nil
 }
 
 // List returns the orphaned disks of this host, without those in the trash.
@@ -237,11 +246,11 @@ func (l *Orphans) ListWithTrash() (list []*logv1.OrphanedDisk, _ error) {
 func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
 	dir := filepath.Join(root, id)
 	data := filepath.Join(dir, orphanData)
-	if root == l.root && isHardLinked(l.sys, data) {
+	if len(l.volumes.findOtherNames(data)) > 0 {
 		return nil
 	}
 
-	orphan := readOrphan(l.sys, dir)
+	orphan, _ := readOrphan(l.sys, dir) // the reason shows the error
 	disk := &logv1.OrphanedDisk{
 		Id:         id,
 		Vm:         orphan.VM,
@@ -263,20 +272,20 @@ func (l *Orphans) describe(root, id string) *logv1.OrphanedDisk {
 		}
 		disk.ExpireTime = timestamppb.New(l.sys.Now().Add(remaining))
 	}
-	if CheckSize(l.sys, data, orphan.FileBytes) != nil {
+	if errors.Is(CheckSize(l.sys, data, orphan.FileBytes), ErrShrunk) {
 		disk.Outdated = true
 		disk.Reason += "; " + ErrShrunk.Error()
 	}
 
 	// Only a disk image has a format.
-	if size, isRegular := regularSize(l.sys, data); isRegular {
+	if size, _ := regularSize(l.sys, data); size != notRegular {
 		disk.Format = rawFormat
 		disk.SizeMib = ceilMiB(size)
 	} else {
 		disk.Directory = orphan.Disk == bootspec.DirectoryDisk
 	}
 
-	if !has(l.sys, dir) { // a sweep has purged it meanwhile
+	if !mayExist(l.sys, dir) { // a sweep has purged it meanwhile
 		return nil
 	}
 	return disk
@@ -320,11 +329,14 @@ func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
 	if desired != nil && (desired.CopyId == report.CopyId || mayBeAnyCopy) {
 		return false
 	}
-	return !isHardLinked(v.sys, v.DiskPath(report.Uid))
+
+	// Of two names of one file, the list shows at most one.
+	isPreferred := func(other string) bool { return v.desired[other] != nil || other > report.Uid }
+	return !slices.ContainsFunc(v.findOtherNames(v.DiskPath(report.Uid)), isPreferred)
 }
 
 func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk {
-	orphan := v.orphanOf(report.Uid, "the cluster has no record of this volume; a restore may have replaced it")
+	orphan, _ := v.orphanOf(report.Uid, "the cluster has no record of this volume; a restore may have replaced it") // the size is unused
 	switch {
 	case report.Replication != nil && report.Label.GetLastWriteEpoch() != nil:
 		orphan.Reason = "replaced, usually by a restore or a recovery; it may contain writes that the volume does not: see 'blixard events'"
@@ -355,21 +367,22 @@ func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk
 }
 
 // orphanOf describes the present file of a volume as an orphaned disk.
-func (v *Volumes) orphanOf(uid, reason string) Orphan {
+func (v *Volumes) orphanOf(uid, reason string) (Orphan, error) {
 	record, _ := v.readRecord(uid) // without a record, the disk has no names
 	return v.describeAs(record, uid, reason)
 }
 
 // describeAs is orphanOf with the names in a record.
-func (v *Volumes) describeAs(record volumeRecord, uid, reason string) Orphan {
+func (v *Volumes) describeAs(record volumeRecord, uid, reason string) (Orphan, error) {
+	recorded, err := v.recordedSize(uid)
 	return Orphan{
 		VM:        record.vmName(),
 		VMUID:     record.Owner,
 		Disk:      cmp.Or(record.Disk, record.Name),
 		UID:       uid,
 		Reason:    reason,
-		FileBytes: v.recordedSize(uid),
-	}
+		FileBytes: recorded,
+	}, err
 }
 
 // noteRemoval updates the inventory after an orphaned disk has gone, which may have been a volume.
@@ -380,11 +393,48 @@ func (v *Volumes) noteRemoval(id string) {
 	v.publishIfChanged()
 }
 
-// isHardLinked reports whether a file has a second name, which means that Attach has made it a
-// volume.
-func isHardLinked(fsys vfs.FS, path string) bool {
-	info, err := fsys.Lstat(path)
-	return err == nil && info.IsRegular && info.Links > 1
+// otherNames returns the volumes whose file is also at a path, as after an interrupted Adopt.
+func (v *Volumes) otherNames(path string) (uids []string, _ error) {
+	info, err := v.sys.Lstat(path)
+	if !info.IsRegular || info.Links < 2 {
+		return nil, err
+	}
+
+	entries, err := v.sys.ReadDir(v.root)
+	for _, entry := range entries {
+		if isTemporary(entry.Name) || v.DiskPath(entry.Name) == path {
+			continue
+		}
+		isSame, nameErr := v.isNameOf(entry.Name, path)
+		err = errors.Join(err, nameErr)
+		if isSame {
+			uids = append(uids, entry.Name)
+		}
+	}
+	return uids, err
+}
+
+// findOtherNames is otherNames for a list of disks, which may as well show a file twice.
+func (v *Volumes) findOtherNames(path string) []string {
+	uids, _ := v.otherNames(path)
+	return uids
+}
+
+// checkIsOnlyName keeps two volumes from sharing the file at a path. An orphaned volume that has it too does not count.
+func (v *Volumes) checkIsOnlyName(path string) error {
+	uids, err := v.otherNames(path)
+	if err != nil {
+		return err
+	}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, uid := range uids {
+		if v.desired[uid] != nil {
+			return fmt.Errorf("%w: it is the volume %s already", ErrOrphan, v.desired[uid].Name)
+		}
+	}
+	return nil
 }
 
 // listUnknown returns the snapshots that the cluster cannot use, because its backup is
@@ -503,8 +553,8 @@ func (l *Orphans) Send(ctx context.Context, id string, archiver Archiver, send f
 	if _, err := copied.Finish(ctx); err != nil {
 		return err
 	}
-	if !has(l.sys, disk.Path) { // the copy may lack files
-		return fmt.Errorf("%w: it was deleted meanwhile", ErrOrphan)
+	if err := l.sys.Find(disk.Path); err != nil { // the copy may lack files
+		return fmt.Errorf("%w: it was deleted meanwhile: %w", ErrOrphan, err)
 	}
 
 	archive, size, err := copied.Archive()
@@ -558,13 +608,17 @@ func (l *Orphans) Adopt(ctx context.Context, id, volume string) error {
 			ErrOrphan, disk.Format, disk.SizeMib, desired.Format, desired.SizeMib)
 	}
 
+	if err := l.volumes.checkIsOnlyName(disk.Path); err != nil {
+		return err
+	}
+
 	dir, err = l.takeFromTrash(disk, dir)
 	if err != nil {
 		return err
 	}
 
 	// The file keeps its old name until the volume is durable, so a crash cannot lose the data. If a crash leaves both
-	// names, List skips the file.
+	// names, List shows the file at most once.
 	err = l.volumes.install(desired, func(sys System, path string) error {
 		if err := sys.Link(disk.Path, path); err != nil {
 			return err
@@ -575,7 +629,7 @@ func (l *Orphans) Adopt(ctx context.Context, id, volume string) error {
 		return err
 	}
 
-	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", l.sys.RemoveAll(dir))
+	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", l.removeDir(dir, id))
 	l.volumes.noteRemoval(id)
 	return nil
 }

@@ -138,9 +138,15 @@ func (v *Volumes) prepareRevert(
 		if err != nil {
 			return plan, err
 		}
-		if differs {
-			plan.Files = append(plan.Files, v.planReplacement(desired, assignment, from))
+		if !differs {
+			continue
 		}
+
+		file, err := v.planReplacement(desired, assignment, from)
+		if err != nil {
+			return plan, err
+		}
+		plan.Files = append(plan.Files, file)
 	}
 
 	// A cancelled comparison looks like a difference, so the plan would be wrong.
@@ -160,8 +166,13 @@ func (v *Volumes) prepareNextFile(
 
 	// A smaller file would count as shrunk.
 	present := v.DiskPath(desired.Uid)
-	minSize := max(fileSize(v.sys, present), v.recordedSize(desired.Uid))
-	if err := padFile(v.sys, next, minSize); err != nil {
+	presentSize, sizeErr := regularSize(v.sys, present)
+	recorded, labelErr := v.recordedSize(desired.Uid)
+	if err := errors.Join(sizeErr, labelErr); err != nil {
+		return false, err
+	}
+	size, err := padFile(v.sys, next, max(presentSize, recorded))
+	if err != nil {
 		return false, err
 	}
 
@@ -172,7 +183,7 @@ func (v *Volumes) prepareNextFile(
 
 	// The label changes before the file, so that no crash leaves a new file whose mirrors count as equal.
 	if desired.Replication != nil {
-		if err := v.markChanged(ctx, desired.Uid, fileSize(v.sys, next)); err != nil {
+		if err := v.markChanged(ctx, desired.Uid, size); err != nil {
 			return false, err
 		}
 	}
@@ -192,17 +203,18 @@ func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) (err 
 	return nil
 }
 
-func (v *Volumes) planReplacement(desired *logv1.DesiredVolume, assignment *logv1.Assignment, from *logv1.RestoreFrom) replacement {
-	before := v.orphanOf(desired.Uid, "the snapshot "+from.Name+" has replaced these data")
+func (v *Volumes) planReplacement(desired *logv1.DesiredVolume, assignment *logv1.Assignment, from *logv1.RestoreFrom) (replacement, error) {
+	before, labelErr := v.orphanOf(desired.Uid, "the snapshot "+from.Name+" has replaced these data")
+	exists, diskErr := vfs.Exists(v.sys, v.DiskPath(desired.Uid))
 	before.VM = assignment.Name
 	before.VMUID = assignment.Uid
 	return replacement{
 		Volume:        desired.Uid,
 		IsOwn:         desired.Owner != "",
-		WasMissing:    !has(v.sys, v.DiskPath(desired.Uid)),
+		WasMissing:    !exists,
 		WasReplicated: desired.Replication != nil,
 		Before:        before.deletedAs(from.Deletion),
-	}
+	}, errors.Join(labelErr, diskErr)
 }
 
 // applyRevert replaces the files, and ends the reservations of prepareRevert.
@@ -216,7 +228,7 @@ func (v *Volumes) applyRevert(vm string, plan revertPlan, mounts []*logv1.Volume
 	for _, uid := range uids {
 		delete(v.busy, uid)
 	}
-	isHalfDone := err != nil && has(v.sys, v.stageDir(vm, stageApplied))
+	isHalfDone := err != nil && mayExist(v.sys, v.stageDir(vm, stageApplied))
 	if isHalfDone {
 		v.blockVolumes(plan)
 	}
@@ -245,25 +257,35 @@ func (v *Volumes) blockVolumes(plan revertPlan) {
 // moveNextFiles does the steps of the stage applied.
 func (v *Volumes) moveNextFiles(dir string, plan revertPlan) error {
 	for _, file := range plan.Files {
-		next := filepath.Join(dir, file.Volume+nextSuffix)
-		isMoved := !has(v.sys, next)
-		if isMoved || !v.exists(file.Volume) {
-			continue
-		}
-
-		// After a crash between the two renames, the volume has no file, and only the second one is repeated.
-		disk := v.DiskPath(file.Volume)
-		if has(v.sys, disk) {
-			before := filepath.Join(dir, file.Volume+beforeSuffix)
-			if err := durable.RenameIn(v.sys, disk, before); err != nil {
-				return err
-			}
-		}
-		if err := durable.RenameIn(v.sys, next, disk); err != nil {
+		if err := v.moveNextFile(dir, file.Volume); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (v *Volumes) moveNextFile(dir, uid string) error {
+	next := filepath.Join(dir, uid+nextSuffix)
+	for _, needed := range []string{next, v.dirOf(uid)} {
+		if exists, err := vfs.Exists(v.sys, needed); !exists { // the file has moved already, or the volume was removed
+			return err
+		}
+	}
+
+	// After a crash between the two renames, the volume has no file, and only the second one is repeated.
+	disk := v.DiskPath(uid)
+	if err := renameIfExists(v.sys, disk, filepath.Join(dir, uid+beforeSuffix)); err != nil {
+		return err
+	}
+	return durable.RenameIn(v.sys, next, disk)
+}
+
+// renameIfExists durably renames a file, unless that is missing.
+func renameIfExists(fsys vfs.FS, from, to string) error {
+	if exists, err := vfs.Exists(fsys, from); !exists {
+		return err
+	}
+	return durable.RenameIn(fsys, from, to)
 }
 
 func (v *Volumes) unreserveAll(mounts []*logv1.VolumeConfig) {
@@ -326,7 +348,7 @@ func (v *Volumes) ensureReplaceable(desired *logv1.DesiredVolume) error {
 	switch {
 	case v.busy[desired.Uid] != "":
 		return errors.New(v.busy[desired.Uid])
-	case !v.exists(desired.Uid):
+	case !v.mayExist(desired.Uid):
 		return v.installWithoutData(desired)
 	}
 	return v.claim(desired)

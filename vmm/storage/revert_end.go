@@ -2,12 +2,14 @@ package storage
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
-	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // This file commits, keeps and undoes the reverts of revert.go.
@@ -59,21 +61,20 @@ func (v *Volumes) isCommitted(id string, volumes []OpenVolume) (bool, error) {
 // and its volumes get their earlier files back where that is safe. The call must precede Release.
 func (v *Volumes) SettleRevert(vm string) error {
 	root := filepath.Join(v.RevertsDir(), vm)
-	if !has(v.sys, root) {
+	stage, err := v.findStage(vm)
+	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+	if err != nil {
+		return err
+	}
 
-	for _, stage := range []string{stageApplied, stageUndone, stageKept} {
-		dir := v.stageDir(vm, stage)
-		if !has(v.sys, dir) {
-			continue
-		}
-
-		plan, err := readRevertPlan(v.sys, dir)
+	if stage != stagePrepared {
+		plan, err := readRevertPlan(v.sys, v.stageDir(vm, stage))
 		if err != nil {
 			return fmt.Errorf("read the plan of a revert: %w", err)
 		}
-		if err := v.settleFiles(vm, plan); err != nil {
+		if err := v.settleFiles(vm, stage, plan); err != nil {
 			return err
 		}
 	}
@@ -85,6 +86,17 @@ func (v *Volumes) SettleRevert(vm string) error {
 	defer v.revertsMu.Unlock()
 	_ = v.sys.Remove(v.RevertsDir()) // fails while another VM has a revert
 	return nil
+}
+
+// findStage returns the stage of a VM's revert, or os.ErrNotExist if it has none.
+func (v *Volumes) findStage(vm string) (string, error) {
+	entries, err := v.sys.ReadDir(filepath.Join(v.RevertsDir(), vm))
+	for _, entry := range entries {
+		if slices.Contains([]string{stageApplied, stageUndone, stageKept}, entry.Name) {
+			return entry.Name, err
+		}
+	}
+	return stagePrepared, err
 }
 
 const maxPlanBytes = 1 << 20
@@ -101,12 +113,12 @@ func readRevertPlan(fsys vfs.FS, dir string) (plan revertPlan, _ error) {
 }
 
 // settleFiles takes a revert from any stage after prepared to its end. An error blocks the volumes, unless their files are final.
-func (v *Volumes) settleFiles(vm string, plan revertPlan) error {
+func (v *Volumes) settleFiles(vm, stage string, plan revertPlan) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if err := v.runLastStages(vm, plan); err != nil {
-		areFilesFinal := has(v.sys, v.stageDir(vm, stageKept))
+	if err := v.runLastStages(vm, stage, plan); err != nil {
+		areFilesFinal := v.sys.Find(v.stageDir(vm, stageKept)) == nil
 		if !areFilesFinal {
 			v.blockVolumes(plan)
 		}
@@ -122,9 +134,9 @@ func (v *Volumes) settleFiles(vm string, plan revertPlan) error {
 	return nil
 }
 
-// runLastStages continues a revert at the stage that its directory has. Each rename comes after the steps of the stage
+// runLastStages continues a revert at a stage. Each rename comes after the steps of the stage
 // that it ends, so a crash repeats those steps.
-func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
+func (v *Volumes) runLastStages(vm, stage string, plan revertPlan) error {
 	isCommitted, err := v.isCommitted(plan.ID, plan.Volumes)
 	if err != nil {
 		return err
@@ -138,21 +150,25 @@ func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
 		garbage = v.stageDir(vm, stagePrepared)
 	)
 
-	if has(v.sys, applied) {
+	if stage == stageApplied {
 		if err := v.moveNextFiles(applied, plan); err != nil {
 			return err
 		}
 
-		outcome := kept
-		if !isCommitted && v.mayUndo(vm, plan) {
-			outcome = undone
+		mayUndo, err := v.mayUndo(vm, plan)
+		if err != nil {
+			return err
 		}
-		if err := durable.RenameIn(v.sys, applied, outcome); err != nil {
+		stage = stageKept
+		if !isCommitted && mayUndo {
+			stage = stageUndone
+		}
+		if err := durable.RenameIn(v.sys, applied, v.stageDir(vm, stage)); err != nil {
 			return err
 		}
 	}
 
-	if has(v.sys, undone) {
+	if stage == stageUndone {
 		if err := v.moveFilesBack(undone, plan); err != nil {
 			return err
 		}
@@ -166,25 +182,29 @@ func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
 }
 
 // mayUndo reports whether the earlier files can return, because nothing depends on the content of the snapshot yet.
-func (v *Volumes) mayUndo(vm string, plan revertPlan) bool {
+func (v *Volumes) mayUndo(vm string, plan revertPlan) (bool, error) {
 	for _, file := range plan.Files {
-		if !v.exists(file.Volume) {
-			return false
+		if exists, err := vfs.Exists(v.sys, v.dirOf(file.Volume)); !exists {
+			return false, err
 		}
 
 		// A mirror may have caught up, and would then differ from the earlier file.
-		if file.WasReplicated || blockserver.IsReplicated(v.sys, v.dirOf(file.Volume)) {
-			return false
+		isReplicated, err := v.isReplicated(file.Volume)
+		if err != nil {
+			return false, err
+		}
+		if file.WasReplicated || isReplicated {
+			return false, nil
 		}
 
 		// After a stop, the cluster admits other readers of a read-only volume.
 		for _, user := range v.usersOf(file.Volume) {
 			if user != vm {
-				return false
+				return false, nil
 			}
 		}
 	}
-	return true
+	return true, nil
 }
 
 // moveFilesBack does the steps of the stage undone.
@@ -199,21 +219,27 @@ func (v *Volumes) moveFilesBack(dir string, plan revertPlan) error {
 
 func (v *Volumes) moveFileBack(dir string, file replacement) error {
 	disk := v.DiskPath(file.Volume)
-	if file.WasMissing && has(v.sys, disk) {
-		return durable.RenameIn(v.sys, disk, filepath.Join(dir, file.Volume+nextSuffix))
+	if file.WasMissing {
+		return renameIfExists(v.sys, disk, filepath.Join(dir, file.Volume+nextSuffix))
 	}
 
 	before := filepath.Join(dir, file.Volume+beforeSuffix)
-	if !has(v.sys, before) {
-		return nil
+	if exists, err := vfs.Exists(v.sys, before); !exists {
+		return err
 	}
 
 	// The start may have recorded a larger size. Zeros must not hide that a file had shrunk before.
-	hadShrunk := CheckSize(v.sys, before, file.Before.FileBytes) != nil
-	if !hadShrunk {
-		if err := padFile(v.sys, before, v.recordedSize(file.Volume)); err != nil {
-			return err
-		}
+	sizeErr := CheckSize(v.sys, before, file.Before.FileBytes)
+	if errors.Is(sizeErr, ErrShrunk) {
+		return durable.RenameIn(v.sys, before, disk)
+	}
+
+	recorded, labelErr := v.recordedSize(file.Volume)
+	if err := errors.Join(sizeErr, labelErr); err != nil {
+		return err
+	}
+	if _, err := padFile(v.sys, before, recorded); err != nil {
+		return err
 	}
 	return durable.RenameIn(v.sys, before, disk)
 }
@@ -223,7 +249,11 @@ func (v *Volumes) moveFileBack(dir string, file replacement) error {
 func (v *Volumes) orphanReplacedFiles(dir string, plan revertPlan, isCommitted bool) error {
 	for _, file := range plan.Files {
 		before := filepath.Join(dir, file.Volume+beforeSuffix)
-		if !has(v.sys, before) {
+		exists, err := vfs.Exists(v.sys, before)
+		if err != nil {
+			return err
+		}
+		if !exists {
 			continue
 		}
 

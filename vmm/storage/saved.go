@@ -35,7 +35,7 @@ func (v *Volumes) listSaved() (list []*logv1.OrphanedDisk) {
 		if !isArchive {
 			continue
 		}
-		if fileSize(v.sys, v.savedPath(uid)) == 0 {
+		if isEmpty(v.sys, v.savedPath(uid)) {
 			continue
 		}
 
@@ -62,7 +62,7 @@ func (v *Volumes) deleteSaved(archive *logv1.OrphanedDisk) error {
 	defer v.mu.Unlock()
 
 	uid := strings.TrimSuffix(archive.Id, savedIDSuffix)
-	if v.exists(uid) {
+	if v.mayExist(uid) {
 		return truncate(v.sys, archive.Path, 0)
 	}
 	return v.sys.Remove(archive.Path)

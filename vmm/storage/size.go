@@ -8,7 +8,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // The file of a disk only grows, so a file that is smaller than it was has lost data. Such a file is not used, not
@@ -25,9 +24,9 @@ var ErrShrunk = errors.New("the file is smaller than it was")
 // CheckSize returns ErrShrunk if path is a regular file with fewer bytes than were recorded. The caller finds other
 // problems when it opens the file.
 func CheckSize(fsys vfs.FS, path string, recorded int64) error {
-	size, isRegular := regularSize(fsys, path)
-	if !isRegular || size >= recorded {
-		return nil
+	size, err := regularSize(fsys, path)
+	if size == notRegular || size >= recorded {
+		return err
 	}
 
 	// The path occurs only once, because the cluster shortens a message that it quotes.
@@ -37,9 +36,9 @@ func CheckSize(fsys vfs.FS, path string, recorded int64) error {
 // SizeToRecord returns the size of a file that has grown beyond its recorded size, after making that size durable.
 // Otherwise it returns the recorded size, also for a missing file or a directory.
 func SizeToRecord(fsys vfs.FS, path string, recorded int64) (int64, error) {
-	size, isRegular := regularSize(fsys, path)
-	if !isRegular || size <= recorded {
-		return recorded, nil
+	size, err := regularSize(fsys, path)
+	if size <= recorded {
+		return recorded, err
 	}
 
 	// Without the sync, a power cut could take back the growth but not its record, and the file would count as shrunk.
@@ -61,24 +60,38 @@ func (v *Volumes) CheckSize(uid string) error {
 	if err := v.checkRecordedSize(uid); err != nil {
 		return err
 	}
-	return CheckSize(v.sys, v.DiskPath(uid), v.recordedSize(uid))
+	return v.compareSize(uid)
 }
 
-// recordedSize returns the size in the label of a volume. An unreadable label fails when the volume is opened.
-func (v *Volumes) recordedSize(uid string) int64 {
-	label, _ := blockserver.ReadLabel(v.sys, v.dirOf(uid))
-	return int64(label.GetSizeBytes())
+// compareSize is CheckSize, without the remedies.
+func (v *Volumes) compareSize(uid string) error {
+	recorded, err := v.recordedSize(uid)
+	if err != nil {
+		return err
+	}
+	return CheckSize(v.sys, v.DiskPath(uid), recorded)
+}
+
+// recordedSize returns the size in the label of a volume.
+func (v *Volumes) recordedSize(uid string) (int64, error) {
+	label, err := v.readLabel(uid)
+	return int64(label.GetSizeBytes()), err
 }
 
 // checkRecordedSize returns ErrShrunk, with the remedies, if the only file with a volume's data is smaller than it was.
 func (v *Volumes) checkRecordedSize(uid string) error {
-	shrunk := CheckSize(v.sys, v.DiskPath(uid), v.recordedSize(uid))
-	if shrunk == nil || v.hasHadServer(uid) {
-		return nil
+	label, err := v.readLabel(uid)
+	if err != nil || hasHadServer(label) {
+		return err
+	}
+	shrunk := CheckSize(v.sys, v.DiskPath(uid), int64(label.GetSizeBytes()))
+	if !errors.Is(shrunk, ErrShrunk) {
+		return shrunk
 	}
 
-	record, err := v.readRecord(uid)
-	if err != nil || blockserver.IsReplicated(v.sys, v.dirOf(uid)) {
+	record, recordErr := v.readRecord(uid)
+	isReplicated, keyErr := v.isReplicated(uid)
+	if errors.Join(recordErr, keyErr) != nil || isReplicated {
 		return shrunk
 	}
 	if record.Owner != "" {
@@ -90,18 +103,21 @@ func (v *Volumes) checkRecordedSize(uid string) error {
 }
 
 // hasHadServer reports whether block servers have taken a volume over. They record its size, and fill a shrunk copy again.
-func (v *Volumes) hasHadServer(uid string) bool {
-	label, _ := blockserver.ReadLabel(v.sys, v.dirOf(uid))
+func hasHadServer(label *logv1.CopyLabel) bool {
 	return label.GetSession() != nil || label.GetPartial()
 }
 
 // recordSize stores the size of an unused volume in its label, if its file has grown.
 func (v *Volumes) recordSize(desired *logv1.DesiredVolume) error {
-	if isMirror(desired) || v.hasHadServer(desired.Uid) {
+	if isMirror(desired) {
 		return nil
 	}
+	label, err := v.readLabel(desired.Uid)
+	if err != nil || hasHadServer(label) {
+		return err
+	}
 
-	recorded := v.recordedSize(desired.Uid)
+	recorded := int64(label.GetSizeBytes())
 	size, err := SizeToRecord(v.sys, v.DiskPath(desired.Uid), recorded)
 	if err != nil || size == recorded {
 		return err
@@ -126,22 +142,34 @@ func (v *Volumes) storeSize(uid string, size int64) error {
 func (v *Volumes) keepIfShrunk(desired *logv1.DesiredVolume) error {
 	isNamed := desired.Owner == ""
 	isPurged := desired.Deletion.GetCause() == logv1.DeletionCause_DELETION_CAUSE_PURGED
-	if !isNamed || isPurged || v.checkRecordedSize(desired.Uid) == nil {
+	if !isNamed || isPurged {
 		return nil
+	}
+	if err := v.checkRecordedSize(desired.Uid); !errors.Is(err, ErrShrunk) {
+		return err
 	}
 
 	path := v.DiskPath(desired.Uid)
-	if hostfs.Usage(v.sys, path) == 0 {
+	if isEmpty(v.sys, path) {
 		return nil
 	}
-	return v.orphans.Add(path, v.orphanOf(desired.Uid, "the volume was deleted"))
+	orphan, err := v.orphanOf(desired.Uid, "the volume was deleted")
+	if err != nil {
+		return err
+	}
+	return v.orphans.Add(path, orphan)
 }
 
 // checkSize returns ErrShrunk if the orphaned disk in a directory is smaller than it was.
 func (l *Orphans) checkSize(disk *logv1.OrphanedDisk, dir string) error {
 	isVolume := dir == l.volumes.dirOf(disk.Id)
 	if isVolume {
-		return CheckSize(l.sys, disk.Path, l.volumes.recordedSize(disk.Id))
+		return l.volumes.compareSize(disk.Id)
 	}
-	return CheckSize(l.sys, disk.Path, readOrphan(l.sys, dir).FileBytes)
+
+	orphan, err := readOrphan(l.sys, dir)
+	if isUnknown(err) {
+		return err
+	}
+	return CheckSize(l.sys, disk.Path, orphan.FileBytes)
 }

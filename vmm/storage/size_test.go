@@ -124,7 +124,7 @@ func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	resize(t, s.DiskPath(desired.Uid), 1<<20)
 	desired.Replication = &logv1.DesiredReplication{Writer: true}
 	s.wantShrunk(desired, 1<<20)
-	if blockserver.IsReplicated(vfs.OS, s.dirOf(desired.Uid)) {
+	if isReplicated, _ := s.isReplicated(desired.Uid); isReplicated {
 		t.Error("the volume has got a key")
 	}
 }
@@ -179,7 +179,7 @@ func TestDeletionKeepsTheRestOfShrunkVolume(t *testing.T) {
 	desired.Remove = true
 	s.SetDesired(desiredList(desired), 2)
 	list, err := left.List()
-	if err != nil || len(list) != 1 || s.exists(desired.Uid) {
+	if err != nil || len(list) != 1 || s.mayExist(desired.Uid) {
 		t.Fatalf("orphaned: %v, %v", list, err)
 	}
 	if rest, err := os.ReadFile(list[0].Path); string(rest) != "the rest" {

@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -29,25 +28,20 @@ func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []Open
 // may have grown since the snapshot.
 func (v *Volumes) loadDisk(ctx context.Context, snapshot, disk string, desired *logv1.DesiredVolume, path string) error {
 	saved := DiskPath(snapshot, disk)
-	if !has(v.sys, saved) {
+	if !mayExist(v.sys, saved) {
 		return fmt.Errorf("the snapshot does not contain the disk %s of the VM", disk)
 	}
-	size := desiredBytes(desired)
-	if err := copyRaw(ctx, v.sys, saved, path, size); err != nil {
+	if err := hostfs.CopyFile(ctx, v.sys, saved, path); err != nil {
 		return fmt.Errorf("copy the disk %s: %w", disk, err)
 	}
 
-	if desired.Replication != nil && fileSize(v.sys, path) > size { // the other copies would lack the rest
-		return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", disk, fileSize(v.sys, path), desired.SizeMib)
-	}
-
 	// The file gets the name of the volume by a rename, which must not survive a power cut without the data.
-	return v.sys.SyncTree(path)
-}
-
-func copyRaw(ctx context.Context, fsys vfs.FS, from, to string, size int64) error {
-	if err := hostfs.CopyFile(ctx, fsys, from, to); err != nil {
-		return err
+	size, err := padFile(v.sys, path, desiredBytes(desired))
+	if err != nil {
+		return fmt.Errorf("copy the disk %s: %w", disk, err)
 	}
-	return truncate(fsys, to, max(size, fileSize(fsys, to)))
+	if desired.Replication != nil && size > desiredBytes(desired) { // the other copies would lack the rest
+		return fmt.Errorf("the disk %s has %d bytes in the snapshot, and only %d MiB in the VM", disk, size, desired.SizeMib)
+	}
+	return nil
 }

@@ -29,8 +29,8 @@ type Store struct {
 	Snapshots *Snapshots
 	Orphans   *Orphans
 
-	sys     System
-	garbage string
+	sys          *syncedSystem
+	dir, garbage string
 }
 
 // GarbageDir returns the directory of the removed files that are not deleted yet.
@@ -38,7 +38,7 @@ func GarbageDir(state string) string { return filepath.Join(state, "garbage") }
 
 // New returns a Store, and reads no file yet.
 func New(cfg Config) *Store {
-	s := &Store{sys: cfg.System, garbage: GarbageDir(cfg.Dir)}
+	s := &Store{sys: newSyncedSystem(cfg.System), dir: cfg.Dir, garbage: GarbageDir(cfg.Dir)}
 	s.Volumes = newVolumes(s.sys, cfg.Dir, s.garbage, cfg.Log, cfg.OnInventory)
 	s.Snapshots = newSnapshots(s.sys, cfg.Dir, s.garbage, cfg.Log, cfg.OnKept)
 	s.Orphans = newOrphans(s.sys, cfg.Dir, s.garbage, cfg.Log, s.Volumes, s.Snapshots)
@@ -66,6 +66,9 @@ func (s *Store) EmptyGarbage() error {
 // Recover creates the directories, and completes or discards the changes that a crash has interrupted. The caller then
 // settles each revert in Volumes.RevertsDir.
 func (s *Store) Recover() error {
+	if err := s.syncFound(); err != nil {
+		return fmt.Errorf("list the directories of the disks: %w", err)
+	}
 	if err := s.Orphans.recover(); err != nil {
 		return fmt.Errorf("recover the orphaned disks: %w", err)
 	}
@@ -75,5 +78,31 @@ func (s *Store) Recover() error {
 	if err := s.Volumes.recover(); err != nil {
 		return fmt.Errorf("remove incomplete volumes: %w", err)
 	}
+	return nil
+}
+
+// syncFound makes the changes durable that a killed daemon has left in the cache: see durability.go.
+func (s *Store) syncFound() error {
+	trees := []struct {
+		root  string
+		depth int
+	}{
+		{s.dir, 0},
+		{s.Volumes.root, 1},
+		{s.Volumes.RevertsDir(), 2},
+		{s.Snapshots.root, 0},
+		{s.Orphans.root, 1},
+		{s.Orphans.trashDir, 1},
+	}
+
+	var all []string
+	for _, tree := range trees {
+		dirs, err := listDirs(s.sys, tree.root, tree.depth)
+		if err != nil {
+			return err
+		}
+		all = append(all, dirs...)
+	}
+	s.sys.syncAll(all)
 	return nil
 }

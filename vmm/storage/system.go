@@ -7,6 +7,8 @@ import (
 	"os"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/blixard/blixard/vmm/ctxtime"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/ext4"
@@ -27,6 +29,8 @@ type System interface {
 	Sleep(ctx context.Context, pause time.Duration) bool
 	// Go runs a function in the background.
 	Go(work func())
+	// ForEach calls a function for each path, several at a time, and waits for the calls.
+	ForEach(paths []string, work func(path string))
 	// Random returns the source of keys.
 	Random() io.Reader
 
@@ -51,6 +55,19 @@ func (linux) Random() io.Reader         { return rand.Reader }
 func (linux) Reclaim(path string) error { return hostfs.ReclaimFile(path) }
 
 func (linux) Sleep(ctx context.Context, pause time.Duration) bool { return ctxtime.Sleep(ctx, pause) }
+
+func (linux) ForEach(paths []string, work func(path string)) {
+	const maxParallel = 64
+	var group errgroup.Group
+	group.SetLimit(maxParallel)
+	for _, path := range paths {
+		group.Go(func() error {
+			work(path)
+			return nil
+		})
+	}
+	_ = group.Wait() // no call returns an error
+}
 
 func (linux) Format(ctx context.Context, file vfs.File, size int64) error {
 	return ext4.Format(ctx, osFile(file), size)

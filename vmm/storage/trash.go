@@ -119,7 +119,11 @@ func (v *Volumes) keepInTrash(desired *logv1.DesiredVolume) error {
 
 	// The record of a restored volume has the name under which it was staged.
 	names := volumeRecord{Name: desired.Name, Owner: desired.Owner, Disk: desired.Disk}
-	return v.orphans.addToTrash(path, v.describeAs(names, desired.Uid, "").deletedAs(desired.Deletion))
+	orphan, err := v.describeAs(names, desired.Uid, "")
+	if err != nil {
+		return err
+	}
+	return v.orphans.addToTrash(path, orphan.deletedAs(desired.Deletion))
 }
 
 // addToTrash is Add for a description with an Expiry. If the data may go early and the host's disk is completely full, they
@@ -216,7 +220,7 @@ func (l *Orphans) loadTrash() error {
 	l.loadPurges()
 	entries, err := l.sys.ReadDir(l.trashDir)
 	for _, entry := range entries {
-		if orphan := readOrphan(l.sys, filepath.Join(l.trashDir, entry.Name)); orphan.Expiry != nil {
+		if orphan, _ := readOrphan(l.sys, filepath.Join(l.trashDir, entry.Name)); orphan.Expiry != nil {
 			l.trash.put(entry.Name, orphan, l.sys.Uptime())
 		}
 	}

@@ -138,7 +138,7 @@ func (v *Volumes) recover() error {
 	incomplete, err := listTemporary(v.sys, v.root)
 	errs := []error{err}
 	for _, dir := range incomplete {
-		if errors.Is(CheckDirUnlocked(v.sys, dir), ErrInUse) { // an upload can outlast a rejoin, and removes its own files
+		if mayBeInUse(CheckDirUnlocked(v.sys, dir)) { // an upload can outlast a rejoin, and removes its own files
 			continue
 		}
 		errs = append(errs, v.sys.RemoveAll(dir))
@@ -151,8 +151,8 @@ func (v *Volumes) recover() error {
 // Dir returns the directory with all volumes.
 func (v *Volumes) Dir() string { return v.root }
 
-// Has reports whether this host has a directory for a volume.
-func (v *Volumes) Has(uid string) bool { return CheckUID(uid) == nil && v.exists(uid) }
+// Has reports whether this host has a directory for a volume, or can't tell.
+func (v *Volumes) Has(uid string) bool { return CheckUID(uid) == nil && v.mayExist(uid) }
 
 func (v *Volumes) dirOf(uid string) string { return filepath.Join(v.root, uid) }
 
@@ -164,7 +164,7 @@ func (v *Volumes) isOpen(uid string) bool { return len(v.open[uid]) > 0 }
 // isInUse reports whether a VM has a volume open, or an operation has reserved it.
 func (v *Volumes) isInUse(uid string) bool { return v.isOpen(uid) || v.busy[uid] != "" }
 
-func (v *Volumes) exists(uid string) bool { return has(v.sys, v.dirOf(uid)) }
+func (v *Volumes) mayExist(uid string) bool { return mayExist(v.sys, v.dirOf(uid)) }
 
 // ErrMissing means that the data of a volume have existed on this host, and are gone.
 var ErrMissing = errors.New("missing on this host")

@@ -80,7 +80,7 @@ func (v *Volumes) isNew(desired *logv1.DesiredVolume) bool {
 	}
 
 	isCreated := desired.Created || v.desired[desired.Uid].GetCreated()
-	hasEverExisted := isCreated || v.hasExisted(desired) || v.exists(desired.Uid)
+	hasEverExisted := isCreated || v.hasExisted(desired) || v.mayExist(desired.Uid)
 	return !hasEverExisted
 }
 
@@ -163,7 +163,7 @@ func fitToDesired(sys System, path string, desired *logv1.DesiredVolume) error {
 func (v *Volumes) install(desired *logv1.DesiredVolume, fill Fill) error {
 	// A locked directory belongs to a creation that is still running. Any other is the rest of an earlier attempt.
 	tmp := v.dirOf(desired.Uid) + tempSuffix
-	if err := CheckDirUnlocked(v.sys, tmp); errors.Is(err, ErrInUse) {
+	if err := CheckDirUnlocked(v.sys, tmp); mayBeInUse(err) {
 		return err
 	}
 	if err := v.sys.RemoveAll(tmp); err != nil {

@@ -13,9 +13,9 @@ import (
 
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
 func CheckImageFits(fsys vfs.FS, desired *logv1.DesiredVolume, file string) error {
-	size, isRegular := regularSize(fsys, file)
-	if !isRegular {
-		return nil
+	size, err := regularSize(fsys, file)
+	if size == notRegular {
+		return err
 	}
 	return checkSizeFits(filepath.Base(file), size, desired.SizeMib)
 }
@@ -41,16 +41,26 @@ func (v *Volumes) CreateFromImage(desired *logv1.DesiredVolume, file string) err
 
 // RemoveLink durably removes file, if it is a second name for the file of a volume.
 func (v *Volumes) RemoveLink(uid, file string) error {
-	link, _ := v.sys.Lstat(file)
-	disk, _ := v.sys.Lstat(v.DiskPath(uid))
-	if link.ID != disk.ID || link.ID == (vfs.FileID{}) {
-		return nil
+	if isLink, err := v.isNameOf(uid, file); !isLink {
+		return err
 	}
 
 	if err := v.sys.Remove(file); err != nil {
 		return err
 	}
 	return v.sys.SyncDir(filepath.Dir(file))
+}
+
+// isNameOf reports whether a path is a name of the file of a volume.
+func (v *Volumes) isNameOf(uid, path string) (bool, error) {
+	other, otherErr := v.sys.Lstat(path)
+	disk, diskErr := v.sys.Lstat(v.DiskPath(uid))
+	for _, err := range []error{otherErr, diskErr} {
+		if isUnknown(err) {
+			return false, err
+		}
+	}
+	return other.IsRegular && other.ID == disk.ID, nil
 }
 
 // ReplaceImage makes file the data of a volume with one copy, whose runner has deleted the previous file.
@@ -92,7 +102,11 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 	}
 
 	// The recorded size is lowered before the rename. After a crash between the two, neither file counts as shrunk.
-	if err := v.storeSize(uid, min(info.Size, v.recordedSize(uid))); err != nil {
+	recorded, err := v.recordedSize(uid)
+	if err != nil {
+		return err
+	}
+	if err := v.storeSize(uid, min(info.Size, recorded)); err != nil {
 		return err
 	}
 	return durable.RenameIn(v.sys, next, v.DiskPath(uid))
@@ -106,7 +120,7 @@ func (v *Volumes) HasDiskOf(vm, disk string) bool {
 	for _, desired := range v.desired { // any order: a VM has one disk with that name
 		isThatDisk := desired.Owner == vm && desired.Disk == disk
 		isWanted := isThatDisk && !desired.Remove
-		if isWanted && v.exists(desired.Uid) {
+		if isWanted && v.mayExist(desired.Uid) {
 			return true
 		}
 	}

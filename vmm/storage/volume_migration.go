@@ -27,7 +27,7 @@ func (v *Volumes) prepareArrival(desired *logv1.DesiredVolume) error {
 	if isListNewer && !isExpected {
 		return errors.New("this host does not expect the volume any more, because the migration has ended")
 	}
-	if !v.exists(desired.Uid) {
+	if !v.mayExist(desired.Uid) {
 		return nil
 	}
 
@@ -74,6 +74,11 @@ func (v *Volumes) claim(desired *logv1.DesiredVolume) error {
 
 	// The epoch is durable before the mark is cleared, because the source then deletes its file and its label. After a
 	// crash between the two steps, the source still has both.
+	if record.Arriving {
+		if err := v.settleLabel(desired); err != nil {
+			return err
+		}
+	}
 	if desired.Replication == nil {
 		if err := v.storeEpoch(desired); err != nil {
 			return err
@@ -107,6 +112,9 @@ func (v *Volumes) Claim(mounts []*logv1.VolumeConfig) error {
 		desired := v.newestDesired(mount.GetVolume())
 		if !v.Has(desired.GetUid()) {
 			continue
+		}
+		if err := v.settleLabel(desired); err != nil {
+			return fmt.Errorf("%s: %w", describe(desired), err)
 		}
 		if err := v.claim(desired); err != nil {
 			return fmt.Errorf("%s: %w", describe(desired), err)

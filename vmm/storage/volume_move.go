@@ -152,7 +152,7 @@ func (v *Volumes) finishArrival(desired *logv1.DesiredVolume) {
 	v.mu.Lock()
 	isListNewer := v.revision >= desired.CopyId
 	hasMoveEnded := isListNewer && v.desired[desired.Uid].GetCopyId() != desired.CopyId
-	if hasMoveEnded && v.exists(desired.Uid) {
+	if hasMoveEnded && v.mayExist(desired.Uid) {
 		warnIfError(v.log, "failed to remove the copy of a move that has ended", v.discard(desired.Uid))
 	}
 	v.mu.Unlock()

@@ -122,16 +122,16 @@ func (v *Volumes) reconcileVolume(desired *logv1.DesiredVolume) error {
 		return err
 	}
 
-	exists := v.exists(desired.Uid)
+	mayExist := v.mayExist(desired.Uid)
 	isInUse := v.isInUse(desired.Uid)
 	switch {
 	case desired.Remove:
 		return v.remove(desired)
 	case desired.Arriving: // the move creates the volume
 		return nil
-	case exists && desired.Replication != nil:
+	case mayExist && desired.Replication != nil:
 		return v.ensure(desired)
-	case exists && isInUse: // the volume grows later
+	case mayExist && isInUse: // the volume grows later
 		return v.claim(desired)
 	case isInUse:
 		return nil
@@ -144,7 +144,7 @@ func (v *Volumes) reconcileVolume(desired *logv1.DesiredVolume) error {
 // ensure creates or grows a volume. A volume that existed before and is missing is an error.
 func (v *Volumes) ensure(desired *logv1.DesiredVolume) error {
 	var err error
-	if v.exists(desired.Uid) {
+	if v.mayExist(desired.Uid) {
 		err = v.update(desired)
 	} else {
 		err = v.createBlank(desired)
@@ -236,9 +236,12 @@ func (v *Volumes) growFile(uid string, size int64) error {
 
 // remove moves a volume to the trash, unless it is in use.
 func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
-	isGone := !v.exists(desired.Uid) && v.busy[desired.Uid] == ""
-	if isGone || v.isStaleRemoval(desired) {
+	isGone := !v.mayExist(desired.Uid) && v.busy[desired.Uid] == ""
+	if isGone {
 		return nil
+	}
+	if isStale, err := v.isStaleRemoval(desired); err != nil || isStale {
+		return err
 	}
 
 	if why := v.whyNotRemovable(desired.Uid); why != "" {
@@ -257,15 +260,18 @@ func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
 }
 
 // isStaleRemoval reports whether a request to remove a volume may be meant for another file than the present one.
-func (v *Volumes) isStaleRemoval(desired *logv1.DesiredVolume) bool {
+func (v *Volumes) isStaleRemoval(desired *logv1.DesiredVolume) (bool, error) {
 	record, err := v.readRecord(desired.Uid)
+	if isUnknown(err) {
+		return false, err
+	}
 	if err != nil {
 		// The uid alone decides, except for an arriving copy, which may have become the volume.
-		return desired.Arriving
+		return desired.Arriving, nil
 	}
 
 	hasArrivedSince := desired.Arriving && !record.Arriving
-	return record.CopyID != desired.CopyId || hasArrivedSince
+	return record.CopyID != desired.CopyId || hasArrivedSince, nil
 }
 
 // whyNotRemovable returns what still uses a volume, or "".
@@ -276,7 +282,7 @@ func (v *Volumes) whyNotRemovable(uid string) string {
 	if why := v.busy[uid]; why != "" {
 		return why
 	}
-	if err := v.checkUnused(uid); errors.Is(err, ErrInUse) {
+	if err := v.checkUnused(uid); mayBeInUse(err) {
 		return err.Error()
 	}
 	return ""

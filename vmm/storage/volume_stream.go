@@ -22,7 +22,7 @@ func (v *Volumes) uploadTarget(uid string) *logv1.DesiredVolume {
 	defer v.mu.Unlock()
 
 	desired := v.desired[uid]
-	isRepeated := desired.GetCreated() && v.exists(uid) // reserve refuses that without a wait
+	isRepeated := desired.GetCreated() && v.mayExist(uid) // reserve refuses that without a wait
 	if !desired.GetWritten() && !isRepeated {
 		return nil
 	}
@@ -54,7 +54,7 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (desired *logv1.Desir
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.exists(uid) || v.busy[uid] != "" {
+	if v.mayExist(uid) || v.busy[uid] != "" {
 		return nil, nil, fmt.Errorf("%w: the volume exists already, or is being written", ErrTransfer)
 	}
 	v.busy[uid] = "the volume is being written"

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // volumeFixture is a volumes under test, with its last reported inventory.
@@ -83,7 +84,7 @@ func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 	}
 	desired.Remove = true
 	s.SetDesired(desiredList(desired), 8)
-	if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.exists("1-1") {
+	if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.mayExist("1-1") {
 		t.Fatal(s.last)
 	}
 	if left, _ := filepath.Glob(filepath.Join(s.root, "*")); len(left) > 0 {
@@ -189,7 +190,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	if r := s.reportOf("1-1"); !r.Absent || !strings.Contains(r.Error, "does not create it again") {
 		t.Error("a lost volume: ", r)
 	}
-	if _, err := s.Acquire("vm", volumeMount(a, false)); err == nil || s.exists("1-1") {
+	if _, err := s.Acquire("vm", volumeMount(a, false)); err == nil || s.mayExist("1-1") {
 		t.Error("a start made a lost volume: ", err)
 	}
 	if s.reportOf("1-2").Absent {
@@ -198,7 +199,7 @@ func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	c := desiredVolume("1-4", 8, rawFormat)
 	c.Written = true
 	s.SetDesired(desiredList(a, c), 3)
-	if _, err := s.Acquire("vm", volumeMount(c, false)); err == nil || s.exists("1-4") {
+	if _, err := s.Acquire("vm", volumeMount(c, false)); err == nil || s.mayExist("1-4") {
 		t.Error("a blank volume instead of one that is being sent: ", err)
 	}
 	s.SetDesired(desiredList(a, desiredVolume("../../x", 8, rawFormat)), 4)
@@ -225,7 +226,7 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.RetryReconcile()
-	if r := s.reportOf("1-1"); s.exists("1-1") || !r.Absent || !strings.Contains(r.Error, "is missing on this host") {
+	if r := s.reportOf("1-1"); s.mayExist("1-1") || !r.Absent || !strings.Contains(r.Error, "is missing on this host") {
 		t.Fatal("an empty one is there in its place: ", r)
 	}
 
@@ -279,7 +280,13 @@ func TestStagedVolumeTakesItsNameAndOwnerFromItsDesiredState(t *testing.T) {
 	h.reconcile(&logv1.DesiredVolume{Uid: "1-1", Name: "restore.0.1-1", Format: rawFormat, SizeMib: 2})
 	h.reconcile(&logv1.DesiredVolume{Uid: "1-1", Name: "db.data.1-2", Owner: "1-2", Disk: "data", Format: rawFormat, SizeMib: 2})
 
-	if orphan := h.orphanOf("1-1", ""); orphan.VM != "db" || orphan.Disk != "data" {
+	if orphan, _ := h.orphanOf("1-1", ""); orphan.VM != "db" || orphan.Disk != "data" {
 		t.Errorf("as an orphaned disk, the file would be %+v", orphan)
 	}
+}
+
+// fileSize returns the size of a file, or 0 if it is missing.
+func fileSize(path string) int64 {
+	size, _ := regularSize(vfs.OS, path)
+	return max(size, 0)
 }

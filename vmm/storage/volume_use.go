@@ -8,7 +8,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // OpenVolume is one volume of an instance, as its record keeps it.
@@ -191,6 +190,10 @@ func (v *Volumes) prepareToOpen(desired *logv1.DesiredVolume) error {
 		return nil
 	}
 
+	if err := v.settleLabel(desired); err != nil {
+		return fmt.Errorf("%s: %w", describe(desired), err)
+	}
+
 	// An open volume can't grow.
 	if v.isOpen(desired.Uid) {
 		sizeErr := v.checkRecordedSize(desired.Uid)
@@ -210,10 +213,15 @@ func (v *Volumes) prepareToOpen(desired *logv1.DesiredVolume) error {
 
 // checkMayOpen returns ErrInUse if a process that this daemon has not started keeps a VM from opening a volume.
 func (v *Volumes) checkMayOpen(uid string, isReadOnly bool) error {
-	switch {
-	case isReadOnly: // other readers may have locked the disk
+	if isReadOnly { // other readers may have locked the disk
 		return CheckDirUnlocked(v.sys, v.dirOf(uid))
-	case blockserver.IsReplicated(v.sys, v.dirOf(uid)): // the VM's block server waits for the lock of an earlier one
+	}
+
+	isReplicated, err := v.isReplicated(uid)
+	if err != nil {
+		return err
+	}
+	if isReplicated { // the VM's block server waits for the lock of an earlier one
 		return v.checkNoHypervisor(uid)
 	}
 	return v.checkUnused(uid)

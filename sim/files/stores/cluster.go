@@ -28,9 +28,10 @@ type vm struct {
 
 // volume is the record of one file on one host. A move creates a second record with the same uid.
 type volume struct {
-	host    *host
-	desired *logv1.DesiredVolume
-	data    markers
+	host     *host
+	desired  *logv1.DesiredVolume
+	data     markers
+	openedIn *logv1.Incarnation // the epoch at the last start of a guest
 
 	isLost     bool    // a fault has destroyed the file
 	removedAt  uint64  // the index of the request to remove the file

@@ -53,6 +53,7 @@ func (t *trial) tryStart(vm *vm) error {
 	vm.hasRun = true
 	for _, v := range vm.volumes {
 		t.releaseAttached(v)
+		v.openedIn = v.desired.Epoch
 	}
 	if err := t.spawnGuest(vm, disks); err != nil {
 		t.Failf(Newest, "the VM %s gets a volume that it can't use: %v", vm.uid, err)

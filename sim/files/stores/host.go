@@ -181,10 +181,14 @@ func (h *host) restartAndJudge() {
 
 	h.disk.Foreign = 0
 	h.killDaemon()
-	if err := h.sendLists(); err != nil {
+	if err := h.startDaemon(); err != nil {
 		h.t.Failf(Recovers, "a daemon of %s fails without a fault: %v", h.name, err)
 		return
 	}
+
+	// The list would repair a label.
+	h.t.judgeLabels(h)
+	_ = h.sendLists() // has no fault
 	h.t.judgeHost(h)
 }
 

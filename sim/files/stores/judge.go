@@ -2,10 +2,13 @@ package stores
 
 import (
 	"context"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // retiredData is the last content of a volume that was deleted, forgotten or reverted. Its host must keep it, until one
@@ -154,6 +157,20 @@ func (t *trial) judgeVM(vm *vm, hasData func(markers) bool) {
 		}
 		if err != nil {
 			t.Failf(Intact, "the snapshot %s on %s: %v", s.uid, h.name, err)
+		}
+	}
+}
+
+// judgeLabels checks the labels, by which a restored cluster finds the newest file of each volume.
+func (t *trial) judgeLabels(h *host) {
+	for _, v := range t.volumes {
+		if v.host != h || v.isLost || v.desired.Remove {
+			continue
+		}
+
+		label, err := blockserver.ReadLabel(h.admin, filepath.Dir(h.store.Volumes.DiskPath(v.uid())))
+		if stored := label.GetLastWriteEpoch(); replica.CompareEpochs(stored, v.openedIn) < 0 {
+			t.Failf(Labelled, "the volume %s has the epoch %d, and was written in %d (%v)", v.uid(), stored.GetIndex(), v.openedIn.Index, err)
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 const (
 	Kept     = "each flushed marker is in a volume, an orphaned disk or the trash, until a rule releases it"
 	Newest   = "a guest finds the newest flushed markers in its volumes"
+	Labelled = "the label of a file has the epoch in which a guest has written it"
 	Intact   = "a snapshot that was reported stays intact until it is deleted"
 	Recovers = "a host is usable after any crash"
 )

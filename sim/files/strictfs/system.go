@@ -46,6 +46,13 @@ func (s *System) RunBackground() {
 	}
 }
 
+// ForEach makes the calls in their order.
+func (*System) ForEach(paths []string, work func(path string)) {
+	for _, path := range paths {
+		work(path)
+	}
+}
+
 // Random returns the bytes of Keys.
 func (s *System) Random() io.Reader { return randomBytes{s.Keys} }
 

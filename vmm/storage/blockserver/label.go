@@ -133,8 +133,8 @@ func EncodeLabel(label *logv1.CopyLabel) ([]byte, error) {
 // CreateLabel gives the copy in a directory a label, unless it has one, even a damaged one.
 func CreateLabel(fsys vfs.FS, dir string, label *logv1.CopyLabel) error {
 	path := filepath.Join(dir, LabelFile)
-	if fsys.Find(path) == nil {
-		return nil
+	if exists, err := vfs.Exists(fsys, path); err != nil || exists {
+		return err
 	}
 
 	content, err := EncodeLabel(label)
@@ -147,8 +147,8 @@ func CreateLabel(fsys vfs.FS, dir string, label *logv1.CopyLabel) error {
 // CreateKey makes the copy in a directory one of several, unless it is already.
 func CreateKey(fsys vfs.FS, dir string, random io.Reader) error {
 	path := filepath.Join(dir, keyFile)
-	if fsys.Find(path) == nil {
-		return nil
+	if exists, err := vfs.Exists(fsys, path); err != nil || exists {
+		return err
 	}
 
 	seed := make([]byte, ed25519.SeedSize)
@@ -161,8 +161,8 @@ func CreateKey(fsys vfs.FS, dir string, random io.Reader) error {
 // RemoveKey durably undoes CreateKey.
 func RemoveKey(fsys vfs.FS, dir string) error {
 	path := filepath.Join(dir, keyFile)
-	if fsys.Find(path) != nil {
-		return nil
+	if exists, err := vfs.Exists(fsys, path); !exists {
+		return err
 	}
 
 	if err := fsys.Remove(path); err != nil {
@@ -197,6 +197,16 @@ func UpdateLabel(fsys vfs.FS, dir string, change func(*logv1.CopyLabel) (*logv1.
 	return file.StoreLabel(next)
 }
 
+// SettleLabel makes the label in a directory read as it would after a power cut.
+func SettleLabel(fsys vfs.FS, dir string) error {
+	label, err := fsys.OpenRead(filepath.Join(dir, LabelFile))
+	if err != nil {
+		return err
+	}
+	defer label.Close() // nothing was written
+	return settleFile(label)
+}
+
 // MarkChanged logs the first size bytes of the copy in a directory as changed, or returns ErrServed. The next
 // session then compares them with each mirror.
 func MarkChanged(fsys vfs.FS, dir string, size uint64) error {
@@ -206,8 +216,8 @@ func MarkChanged(fsys vfs.FS, dir string, size uint64) error {
 }
 
 // IsReplicated reports whether the copy in a directory has a key. Only a block server may write such a copy.
-func IsReplicated(fsys vfs.FS, dir string) bool {
-	return fsys.Find(filepath.Join(dir, keyFile)) == nil
+func IsReplicated(fsys vfs.FS, dir string) (bool, error) {
+	return vfs.Exists(fsys, filepath.Join(dir, keyFile))
 }
 
 // ReadLabel returns the label of the copy in a directory.

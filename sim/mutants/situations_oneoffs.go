@@ -27,6 +27,8 @@ var oneOffSituations = []Situation{
 	reaches(cutPowerOfOneOff, sim.Config{}, hostEndsOneOff),
 	reaches(rebootHostOfOneOff, outlastsReboot, hostEndsOneOff),
 	reaches(drainHostOfOneOff, sim.Config{}, hostEndsOneOff),
+	reaches(cancelMoveOfOneOff, deafVMs, hostEndsOneOff),
+	reaches(cancelDrainOfOneOff, deafVMs, hostEndsOneOff),
 	reaches(loseHostOfOneOff, sim.Config{}, clusterEndsOneOff),
 	reaches(moveOneOffOffline, sim.Config{}, clusterEndsOneOff),
 	reaches(restoreClusterWithOneOff, sim.Config{}, clusterEndsOneOff),
@@ -71,6 +73,29 @@ func drainHostOfOneOff(s *sim.Story) {
 		s.Wait(30 * time.Second)
 		s.MustDo(client.Uncordon, host.Name, nil)
 	})
+}
+
+// cancelStopOfOneOff cancels the stop of a one-off during the grace period. The guest ignores its power button, so its host kills it.
+func cancelStopOfOneOff(s *sim.Story, spec *blixardv1.VMSpec, stop, cancel func(host *world.Machine)) {
+	spec.StopGrace = blixardv1.Milliseconds(10_000)
+	interruptOneOff(s, spec, func(host *world.Machine) {
+		stop(host)
+		s.Until("the one-off is stopping", time.Minute, func() bool { return s.Newest.VMs["job"].Status.Phase == logv1.Phase_PHASE_STOPPING })
+		cancel(host)
+	})
+}
+
+func cancelMoveOfOneOff(s *sim.Story) {
+	cancelStopOfOneOff(s, sim.ImageVM(),
+		func(*world.Machine) { s.MustDo(client.MigrateOffline, "job", nil) },
+		func(*world.Machine) { s.MustDo(client.CancelMigration, "job", nil) })
+}
+
+func cancelDrainOfOneOff(s *sim.Story) {
+	drain := func(host *world.Machine) {
+		s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name, StopLocal: true}})
+	}
+	cancelStopOfOneOff(s, sim.SharingVM(), drain, func(host *world.Machine) { s.MustDo(client.Uncordon, host.Name, nil) })
 }
 
 func loseHostOfOneOff(s *sim.Story) {

@@ -418,6 +418,12 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "A host kills a guest without a grace period if the host was removed as lost, or if the VM is no longer assigned to that host.",
 	})
+	StopOfOneOffContinues = add(Exemption{
+		Name:     "StopOfOneOffContinues",
+		Excuses:  "A host stops a one-off that should run, by the order of a move or a drain that has been cancelled since.",
+		Page:     "spec/run.md",
+		Sentence: "The host completes a stop that it has begun before it learns of the cancellation, and the VM fails as `Interrupted`.",
+	})
 	BackoffAfterPause = add(Exemption{
 		Name:     "BackoffAfterPause",
 		Excuses:  "A host forgets the earlier failures of a VM, if its daemon was paused until the run looked stable.",

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
@@ -25,10 +26,16 @@ var derivedFields = map[string]bool{
 	"VMStatus.health": true, "VolumeSpec.copies": true, "NodeSpec.demoted": true, "Node.labels": true,
 }
 
-// unlistedFields differ from their records for a caller that gets a resource reduced, and so do annotations and a project's labels.
-var unlistedFields = []string{
-	"VM.effective_spec", "SnapshotSpec.vm_spec", "ContainerConfig.env", "ContainerConfig.entrypoint",
-	"ContainerConfig.command", "ContainerConfig.working_dir", "CommandProbe.argv", "HTTPProbe.path",
+// partlyHiddenFields differ from their records for a caller that gets a resource reduced, and so do annotations and a project's labels.
+var partlyHiddenFields = []string{"VM.effective_spec", "SnapshotSpec.vm_spec", "ContainerConfig.env"}
+
+// isPlaceholder reports whether a text or a list is hidden as a whole.
+func isPlaceholder(shown protoreflect.Value) bool {
+	if list, isList := shown.Interface().(protoreflect.List); isList && list.Len() == 1 {
+		shown = list.Get(0)
+	}
+	text, _ := shown.Interface().(string)
+	return text == hiddenText
 }
 
 // A comparison finds the first difference between a resource in an answer and its record.
@@ -90,10 +97,14 @@ func expectField[T comparable](c *comparison, field string, got, want T) {
 }
 
 // namesakes compares the fields that both messages have. Records have codes in place of sentences, so messages are left out.
+//
+// In a reduced resource, any text except its name and uid may be hidden. findLeak covers the texts that must be.
 func (c *comparison) namesakes(shown, stored proto.Message) {
-	c.difference = cmp.Or(c.difference, public.Difference(shown, stored, func(field string) bool {
+	c.difference = cmp.Or(c.difference, public.Difference(shown, stored, func(field string, value protoreflect.Value) bool {
 		isUnlistedTag := strings.HasSuffix(field, ".annotations") || (strings.HasSuffix(field, ".labels") && isOfProject(shown))
-		isHidden := c.hidesVariables && (isUnlistedTag || slices.Contains(unlistedFields, field))
+		isIdentity := strings.HasSuffix(field, ".name") || strings.HasSuffix(field, ".uid")
+		isHiddenWhole := !isIdentity && isPlaceholder(value)
+		isHidden := c.hidesVariables && (isHiddenWhole || isUnlistedTag || slices.Contains(partlyHiddenFields, field))
 		return isHidden || derivedFields[field] || strings.HasSuffix(field, "message")
 	}))
 }

@@ -159,8 +159,16 @@ func selectable(call *frontend.Call, records []proto.Message) []proto.Message {
 	return slices.DeleteFunc(records, func(stored proto.Message) bool { return isOfProject(stored) })
 }
 
+// hiddenText replaces a text that the caller may not read.
+const hiddenText = "(hidden)"
+
 // hidesVariables reports whether a role must not read the variables of a resource (docs/spec/security.md).
 func hidesVariables(role logv1.Role, resource any) bool {
+	switch resource.(type) {
+	case *logv1.Pins, *blixardv1.Pins: // only admins may change them
+		return role < adminRole
+	}
+
 	if isOfProject(resource) {
 		return role < adminRole
 	}
@@ -219,7 +227,7 @@ func findPrivateValue(call *frontend.Call, message protoreflect.Message, role lo
 	isHidden = isHidden || hidesVariables(role, message.Interface()) || isShownGuarded(call, message.Interface())
 	if isHidden {
 		for _, value := range privateValues(message.Interface()) {
-			if value != "" && value != "(hidden)" {
+			if value != "" && value != hiddenText {
 				return fmt.Sprintf("%v reads the value %q of a %s", role, value, message.Descriptor().Name())
 			}
 		}
@@ -239,7 +247,7 @@ func findPrivateValue(call *frontend.Call, message protoreflect.Message, role lo
 	return leak
 }
 
-// privateValues returns the texts of a message that users pass to a program or to a health check, and so may have a password.
+// privateValues returns the texts of a message that users pass to a program, to Nix or to a health check, and so may have a password.
 func privateValues(message proto.Message) []string {
 	switch m := message.(type) {
 	case *blixardv1.ContainerImage:
@@ -252,6 +260,8 @@ func privateValues(message proto.Message) []string {
 		return slices.Concat(world.SortedValues(m.Env), m.Argv)
 	case *blixardv1.BootImage:
 		return []string{m.Cmdline}
+	case *blixardv1.Pins:
+		return []string{m.Nixpkgs, m.FlakeParts, m.Microvm, m.Modules}
 	case *blixardv1.CommandProbe:
 		return m.Argv
 	case *blixardv1.HTTPProbe:

@@ -150,26 +150,30 @@ func fill(public, log protoreflect.Message) {
 	}
 }
 
+// A Filter selects public fields by their names, which are like VMStatus.phase, and by their values.
+type Filter func(field string, shown protoreflect.Value) bool
+
 // Difference describes the first field in which a public message differs from its record, or returns "". It leaves
-// out the public fields for which skips is true; their names are like VMStatus.phase. Both messages may be nil pointers.
-func Difference(shown, stored proto.Message, skips func(field string) bool) string {
+// out the public fields for which skips is true. Both messages may be nil pointers.
+func Difference(shown, stored proto.Message, skips Filter) string {
 	public := shown.ProtoReflect()
 	log := stored.ProtoReflect()
 	for _, p := range pairsOf(log, public) {
-		if p.public == nil || skips(shortName(p.public)) {
+		if p.public == nil || (!log.Has(p.log) && !public.Has(p.public)) {
 			continue
 		}
-		if !log.Has(p.log) && !public.Has(p.public) {
+		got := public.Get(p.public)
+		if skips(shortName(p.public), got) {
 			continue
 		}
-		if why := p.difference(public.Get(p.public), p.value(log), skips); why != "" {
+		if why := p.difference(got, p.value(log), skips); why != "" {
 			return why
 		}
 	}
 	return ""
 }
 
-func (p pair) difference(got, want protoreflect.Value, skips func(string) bool) string {
+func (p pair) difference(got, want protoreflect.Value, skips Filter) string {
 	switch {
 	case !p.hasParts():
 		if !got.Equal(want) {

@@ -133,9 +133,6 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 	return b
 }
 
-// State returns the frozen state in which each loss begins.
-func (b *Baseline) State() *cluster.State { return b.state }
-
 // isFenceComing reports whether the leader fences a suspect host within a silence, in nanoseconds. Otherwise the host keeps its VMs.
 func (r *Rehearsal) isFenceComing(node *logv1.Node, silence int64) bool {
 	return node.Lost || node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE ||

@@ -145,6 +145,85 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 	}
 }
 
+func TestLossEndsOneOff(t *testing.T) {
+	s := newScene(t, 1024, 1024, 1024)
+	s.must(&logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{
+		Settings: &logv1.Settings{ClusterVersion: cluster.MaxClusterVersion},
+	}}})
+	s.create("job", 128, func(spec *blixardv1.VMSpec) {
+		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		spec.OneOff = true
+	})
+
+	loss := s.forecast("n1")
+	s.wantVMs(loss, VM{"job", "n1", "", Waits, OneOff, 0})
+	if !loss.Survives() {
+		t.Error("the end of a one-off counts as an outage")
+	}
+}
+
+func TestLossFollowsVolumes(t *testing.T) {
+	s := newScene(t, 1, 1, 1, 1024, 1024)
+	s.cordon(true, "n1", "n2", "n3")
+	for i, name := range []string{"single", "mirrored"} {
+		create := &logv1.CreateVolumeOp{Name: name, Host: "n4", Spec: &logv1.VolumeSpec{SizeMib: 8, CopyCount: uint32(i + 1)}}
+		s.must(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: create}})
+		s.create(name, 128, func(spec *blixardv1.VMSpec) { spec.Volumes = []*blixardv1.VolumeMount{{Volume: name}} })
+		s.state.AssumeDone(name)
+	}
+
+	for _, test := range []struct {
+		name                        string
+		lost, degraded, unavailable []string
+	}{
+		{name: "a host without copies", lost: []string{"n1"}},
+		{name: "the mirror", lost: []string{"n5"}, degraded: []string{"mirrored"}},
+		{name: "the writer", lost: []string{"n4"}, degraded: []string{"mirrored"}, unavailable: []string{"single"}},
+		{name: "both", lost: []string{"n4", "n5"}, unavailable: []string{"mirrored", "single"}},
+	} {
+		loss := s.forecast(test.lost...)
+		if !slices.Equal(loss.Degraded, test.degraded) || !slices.Equal(loss.Unavailable, test.unavailable) {
+			t.Errorf("after the loss of %s, %v are degraded, and %v are unavailable", test.name, loss.Degraded, loss.Unavailable)
+		}
+	}
+
+	s.wantVMs(s.forecast("n4"), VM{"mirrored", "n4", "n5", Restarts, "", windowOf(record.CautiousLeaseMs)}, VM{"single", "n4", "", Waits, OneCopy, 0})
+	s.wantVMs(s.forecast("n4", "n5"), VM{"mirrored", "n4", "", Waits, NoInSyncCopy, 0}, VM{"single", "n4", "", Waits, OneCopy, 0})
+}
+
+func TestLossFollowsFloatingAddress(t *testing.T) {
+	const address = "192.0.2.50"
+	s := newScene(t, 1024, 1024, 1024, 1024)
+	reportLAN := func(node *logv1.Node, floating ...*logv1.FloatingReport) {
+		network := &logv1.HostNetwork{
+			Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", node.Name), Port: 1,
+			Addresses: []string{fmt.Sprintf("192.0.2.%d/24", node.Id)}, Floating: floating,
+		}
+		s.must(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: node.Id, BootId: node.Name, Epoch: 1, Network: network}}})
+	}
+
+	// Only n1 and n4 are in the subnet of the address.
+	holder := s.state.NodeByName("n1")
+	reportLAN(holder)
+	s.must(&logv1.Command{Op: &logv1.Command_AddFloatingAddress{AddFloatingAddress: &logv1.AddFloatingAddressOp{Address: address}}})
+	reportLAN(holder, &logv1.FloatingReport{Uid: s.state.FloatingAddress(address).Uid})
+	reportLAN(s.state.NodeByName("n4"))
+
+	for _, test := range []struct {
+		name, to string
+		lost     []string
+	}{
+		{name: "the holder", lost: []string{"n1"}, to: "n4"},
+		{name: "the subnet", lost: []string{"n1", "n4"}},
+		{name: "the quorum", lost: []string{"n1", "n2"}},
+	} {
+		loss := s.forecast(test.lost...)
+		if len(loss.Addresses) != 1 || loss.Addresses[0].To != test.to || loss.Survives() != (test.to != "") {
+			t.Errorf("after the loss of %s, the addresses are %+v, and Survives is %t", test.name, loss.Addresses, loss.Survives())
+		}
+	}
+}
+
 func TestVMsOfSuspectHostGetTheRoomFirst(t *testing.T) {
 	s := newScene(t, 1, 1, 1, 1024, 1024, 1024)
 	s.create("a", 1024)

@@ -55,7 +55,7 @@ type checker interface{ subscribe(*env) }
 var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract",
 	"convergence", "damage", "decisions", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
-	"effects", "events", "fences", "floating", "forecasts", "grace", "histories", "hostkeys", "images", "imports", "instances", "kernels", "leaders",
+	"effects", "events", "fences", "floating", "grace", "histories", "hostkeys", "images", "imports", "instances", "kernels", "leaders",
 	"leases", "logs", "memory", "messages", "migrations", "one-offs", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
 	"records", "refusals", "replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services",
 	"shares", "shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts", "times",
@@ -66,7 +66,7 @@ var Names = []string{
 type Options struct {
 	// ConvergenceTimeout, if set, overrides how long a healed world may take to converge.
 	ConvergenceTimeout time.Duration
-	// SkipsCostly omits deltas, forecasts, plans, trials and the trials of api. They work on copies, so the run stays the same.
+	// SkipsCostly omits deltas, plans, trials and the trials of api. They work on copies, so the run stays the same.
 	SkipsCostly bool
 }
 
@@ -115,7 +115,7 @@ func (w *env) checkersInOrder() []checker {
 		&promptChecker{}, &servicesChecker{}, &domainsChecker{}, &dependenciesChecker{}, &podsChecker{}, &fencesChecker{}, &w.backups,
 	}
 	if !w.skipsCostly {
-		checkers = append(checkers, &plansChecker{}, &forecastsChecker{}, &deltasChecker{}, &trialsChecker{})
+		checkers = append(checkers, &plansChecker{}, &deltasChecker{}, &trialsChecker{})
 	}
 	if w.hasFaultyBuilds() {
 		return slices.DeleteFunc(checkers, expectsAllTasks)
@@ -126,14 +126,11 @@ func (w *env) checkersInOrder() []checker {
 // hasFaultyBuilds reports whether decisions may panic in this world, and each server has another scheduler.
 func (w *env) hasFaultyBuilds() bool { return w.Rates.DecisionPanics > 0 }
 
-// expectsAllTasks reports whether a checker requires that the cluster's own work is done at once, or in the way that
-// any server predicts. A faulty build sets such work aside. The healed world must still converge.
+// expectsAllTasks reports whether a checker requires that the cluster's own work is done at once. A faulty build sets
+// such work aside. The healed world must still converge.
 func expectsAllTasks(c checker) bool {
-	switch c.(type) {
-	case *promptChecker, *forecastsChecker:
-		return true
-	}
-	return false
+	_, isPrompt := c.(*promptChecker)
+	return isPrompt
 }
 
 // on subscribes to an event.

@@ -8,7 +8,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -113,10 +112,9 @@ func loseStoreOfStandby(s *sim.Story) {
 	s.Inject(fault.NixWipe{Node: standby.Number()})
 	s.Until("the loss is reported", time.Minute, func() bool { return !s.View().Holds(standby.ID, system) })
 
-	s.Checkers.CheckForecast(s.View(), s.View().Node(host.ID))
 	view := s.View()
 	if told := rehearse.NewBaseline(view).Lose(view.Node(host.ID)).VMs[0]; told.Reason != rehearse.NoSystem {
-		s.Fail(check.ForecastIsSound, "only %s has the system, and the forecast is %+v", host.Name, told)
+		s.Fail(storyContinues, "only %s has the system, and the forecast is %+v", host.Name, told)
 	}
 
 	s.Until("the standby has the system again", time.Minute, func() bool { return s.View().Holds(standby.ID, system) })

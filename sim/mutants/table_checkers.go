@@ -144,11 +144,6 @@ var checkerBugs = []Mutant{
 	},
 	// floating
 	{Name: "HolderNeverYields", What: "a host without a lease keeps an address that has moved", Caught: []string{addressYields}, Story: pauseHolder},
-	// forecasts
-	{
-		Name: "AbsentVoterCounts", What: "a rehearsal counts the vote of a server that is away",
-		Caught: []string{check.ForecastIsSound}, Harder: inProfile("voting"),
-	},
 	// grace
 	{
 		Name: "GraceShortened", What: "a guest is killed half a second before the end of its grace period",
@@ -323,10 +318,6 @@ var checkerBugs = []Mutant{
 	{
 		Name: "StandbyDropsRunning", What: "a standby keeps only the newest generation, also while that is being built",
 		Caught: []string{check.SystemsAreKept}, Story: loseHostDuringBuild, Config: twoNixHosts,
-	},
-	{
-		Name: "ForecastWithoutSystem", What: "a rehearsal does not look at who has the system of a VM",
-		Caught: []string{check.ForecastIsSound}, Story: loseStoreOfStandby, Config: twoNixHosts,
 	},
 	{
 		Name: "SwitchDropsRoots", What: "only the last system that a guest has activated is a GC root",

@@ -248,7 +248,7 @@ func (s *scene) checkAllocations(t *rapid.T) {
 	})
 }
 
-// checkReload loads a state from the records, and compares its hash and indexes with the original's.
+// checkReload loads a state from the records, and compares its hash, indexes and answers with the original's.
 func (s *scene) checkReload(t *rapid.T) {
 	fresh, err := Load(func(yield func(k, v []byte) bool) {
 		for _, r := range s.Encode().Records {
@@ -277,6 +277,33 @@ func (s *scene) checkReload(t *rapid.T) {
 	if !slices.Equal(s.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values()) {
 		t.Fatalf("who reads is %v, rebuilt %v", s.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values())
 	}
+	if got, want := answersOf(fresh), answersOf(s.State); !slices.EqualFunc(got, want, proto.Equal) {
+		t.Fatalf("the answers are %v, and after a restart %v", want, got)
+	}
+}
+
+// answersOf returns the explanation of each VM, the dry run of each drain, and the lists that each host gets.
+func answersOf(state *State) (answers []proto.Message) {
+	state.VMs("", func(vm *logv1.VM) bool {
+		explanation, _ := state.Explain(vm.Name, 0)
+		answers = append(answers, explanation)
+		return true
+	})
+
+	for node := range state.Nodes {
+		if node.Host == nil {
+			continue
+		}
+		for _, move := range state.DrainMoves(false, node) {
+			answers = append(answers, move)
+		}
+
+		grant := &logv1.Grant{Roots: state.DesiredRoots(node.Id), Snapshots: state.KeptSnapshots(node.Id)}
+		grant.To, grant.Assignments = state.Assignments(node.Id, 0)
+		grant.VolumeRevision, grant.Volumes = state.DesiredVolumes(node.Id)
+		answers = append(answers, grant)
+	}
+	return answers
 }
 
 func TestRandomCommandsKeepInvariants(t *testing.T) {

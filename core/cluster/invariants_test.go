@@ -468,6 +468,9 @@ func (s *scene) checkQueries() string {
 			if to := s.NodeByName(m.Node); m.From != n.Name || (m.Node != "" && (to == nil || to == n)) || strings.Contains(m.Message, "%!") {
 				why = fmt.Sprintf("a drain of %s would be %v", n.Name, m)
 			}
+			if m.Message == "" || (m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && s.NodeByName(m.Node).GetCordoned()) {
+				why = fmt.Sprintf("a drain of %s has no message, or a cordoned target: %v", n.Name, m)
+			}
 		}
 		var placed []string
 		s.Placed(n.Id, func(vm *logv1.VM) bool {

@@ -56,7 +56,7 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "api", "artifacts", "backups", "blame", "boots", "capacity", "conditions", "contract",
 	"convergence", "damage", "decisions", "delays", "deltas", "dependencies", "desired", "devices", "domains", "drains", "drills", "durability",
 	"effects", "events", "fences", "floating", "grace", "histories", "hostkeys", "images", "imports", "instances", "kernels", "leaders",
-	"leases", "logs", "memory", "messages", "migrations", "one-offs", "placed", "plans", "pods", "policy", "prompt", "queries", "quiet", "quorum",
+	"leases", "logs", "memory", "messages", "migrations", "one-offs", "placed", "plans", "pods", "policy", "prompt", "quiet", "quorum",
 	"records", "refusals", "replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services",
 	"shares", "shims", "shutdowns", "snapshots", "specs", "starts", "states", "status", "suspensions", "templates", "texts", "times",
 	"trials", "undisturbed", "updates", "versions", "volumes", "votes", "watch", "witness", "writable-layers",
@@ -66,7 +66,7 @@ var Names = []string{
 type Options struct {
 	// ConvergenceTimeout, if set, overrides how long a healed world may take to converge.
 	ConvergenceTimeout time.Duration
-	// SkipsCostly omits deltas, plans, trials and the trials of api. They work on copies, so the run stays the same.
+	// SkipsCostly omits the samples of deltas, plans, trials and the trials of api. They work on copies, so the run stays the same.
 	SkipsCostly bool
 }
 
@@ -105,7 +105,7 @@ func (w *env) checkersInOrder() []checker {
 		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
 		&w.requests, &hostKeysChecker{}, &w.access, &apiChecker{}, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&versionsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
-		&capacityChecker{}, &queriesChecker{}, &placedChecker{},
+		&capacityChecker{}, &placedChecker{},
 		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
 		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{}, &w.oneOffs,
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &importsChecker{}, &sharesChecker{}, &stallsChecker{},
@@ -210,7 +210,7 @@ func (c *Checkers) CheckEnd() {
 	state := w.View()
 	if !w.IsOver() && state != nil {
 		w.checkAcknowledged(state)
-		w.checkQueries(state)
+		w.checkIndexes(state)
 	}
 }
 

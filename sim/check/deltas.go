@@ -37,8 +37,7 @@ func (ck *deltasChecker) subscribe(w *env) {
 
 func (w *env) checkIndexes(state *cluster.State) {
 	w.checks["deltas"]++
-	const withAnswers = true
-	loaded, err := reload(state, withAnswers)
+	loaded, err := reload(state)
 	if err != nil {
 		w.FailRun("a node opens what its disk holds", "index %d: %v", state.Revision(), err)
 		return
@@ -50,6 +49,17 @@ func (w *env) checkIndexes(state *cluster.State) {
 			w.FailRun(IndexesFollow, "index %d: the state has\n%q\nand after a restart\n%q", state.Revision(), got, want[i])
 		}
 	}
+}
+
+// reload returns the state that a server would load from the records of another one.
+func reload(state *cluster.State) (*cluster.State, error) {
+	return cluster.Load(func(yield func(key, value []byte) bool) {
+		for key, record := range state.AllRecords() {
+			if !yield([]byte(key), logv1.Encode(record)) {
+				return
+			}
+		}
+	})
 }
 
 func (ck *deltasChecker) checkAssignments(w *env, state *cluster.State, node *logv1.Node) {

@@ -134,20 +134,6 @@ func cancelAfterHandover(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
-// drainWithoutRoom fills the only host until a VM has to wait, and then drains it.
-func drainWithoutRoom(s *sim.Story) {
-	spec := sim.ReplaceVM()
-	spec.MemoryBytes = s.View().NodeByName("n1").Host.Facts.Capacity.MemoryMib * blixardv1.MiB
-	s.MustDo(client.Create, "a", spec)
-	s.MustDo(client.Create, "b", spec)
-	s.AwaitRunning("a")
-
-	s.Inject(fault.Drained{Node: 1, Parallel: 1, For: 10 * time.Second})
-	s.Wait(20 * time.Second)
-	s.Heal()
-	s.CheckEnd()
-}
-
 // The file of a volume vanishes, and then its host restarts.
 func volumeVanishes(s *sim.Story) {
 	s.UploadImage()

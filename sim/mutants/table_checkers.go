@@ -268,11 +268,6 @@ var checkerBugs = []Mutant{
 		Name: "ReplanIsLate", What: "the leader acts on waiting work only every ten seconds", Caught: []string{check.PlacedPromptly},
 		Story: deletePortOwners, Config: cautious(twoHosts),
 	},
-	// queries
-	{
-		Name: "ExplainIgnoresLoad", What: "an explanation treats each host as empty",
-		Caught: []string{"an explanation agrees with the scheduler"}, Story: drainWithoutRoom, Config: sim.Config{Servers: 1},
-	},
 	// quiet
 	{
 		Name: "AssignmentsRepeated", What: "each Grant has all assignments of its host",

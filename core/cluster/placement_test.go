@@ -265,3 +265,36 @@ func TestVMStaysWhenEmptierHostAppears(t *testing.T) {
 	s.addHost("cat")
 	wantList(t, []*logv1.VM{s.VM("db"), s.VM("web")}, db, web)
 }
+
+func TestFreedMemoryGoesToHighestPriority(t *testing.T) {
+	const mib = 1 << 20
+	withPriority := func(priority int) *blixardv1.VMSpec {
+		return statelessSpec(fields{"MemoryBytes": 512 * mib, "Priority": priority})
+	}
+
+	for name, freeMemory := range map[string]func(s *scene){
+		"a VM is deleted": func(s *scene) {
+			s.accept(&logv1.DeleteVMOp{Name: "first"})
+			s.observe("first", asRemoved)
+		},
+		"a VM is stopped": func(s *scene) {
+			s.accept(&logv1.PowerOp{Name: "first"})
+			s.observe("first", fields{"Phase": vmStopped})
+		},
+		"the host grows": func(s *scene) { s.changeFacts("ant", fields{"Capacity.MemoryMib": 1200}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t, "ant")
+			s.changeFacts("ant", fields{"Capacity.MemoryMib": 600})
+			s.runVM("first", withPriority(0))
+			s.addVM("older", withPriority(1))
+			s.addVM("important", withPriority(2))
+
+			freeMemory(s)
+			s.addVM("newer", withPriority(1))
+			s.wantHost("important", "ant")
+			s.wantHost("older", "")
+			s.wantHost("newer", "")
+		})
+	}
+}

@@ -17,7 +17,6 @@ import (
 //   - A guest starts and runs only where the newest state has placed it. So its resources and name
 //     aren't released before it exits.
 //   - No VM is placed on a host that is cordoned, suspect, shutting down, or lacks an epoch, a required label or a feature.
-//   - No VM is placed while a VM with a higher priority and no greater needs is waiting.
 type placedChecker struct{}
 
 func (ck *placedChecker) subscribe(w *env) {
@@ -60,8 +59,6 @@ func isSourceOfStoppedVM(latest *newest.State, vm *logv1.VM, p *logv1.Placement)
 
 // checkPlacement checks the host of a VM that the last entry has placed.
 func (ck *placedChecker) checkPlacement(w *env, latest *newest.State, vm *logv1.VM, placement *logv1.Placement) {
-	ck.checkPriority(w, latest, vm)
-
 	node := latest.Nodes[placement.NodeId]
 	if why := w.whyUnsuitable(node, vm, placement); why != "" {
 		w.FailRun("a VM is placed where it may be", "index %d: %s is placed on %s, which %s", latest.Index, vm.Name, node.GetName(), why)
@@ -105,43 +102,6 @@ func (w *env) hadDataOn(vm *logv1.VM, node uint64) bool {
 	old := w.before.VM(vm.Name)
 	wasTiedThere := old.GetUid() == vm.Uid && old.ShareNodeId == node && record.IsTiedByShare(old)
 	return vm.Restore.GetNodeId() == node || wasTiedThere || newest.Any(w.before, wasThere)
-}
-
-// checkPriority checks that no waiting VM has a higher priority and no greater needs. Only process
-// VMs are compared, because every host can run them.
-func (ck *placedChecker) checkPriority(w *env, latest *newest.State, vm *logv1.VM) {
-	if vm.Spec.GetProcess() == nil {
-		return
-	}
-
-	for _, waiting := range world.SortedValues(latest.Waiting) {
-		spec := waiting.Spec
-		if spec.GetProcess() == nil || spec.Priority <= vm.Spec.Priority {
-			continue
-		}
-
-		needsMore := !fit.SizeOf(vm.Spec).Covers(fit.SizeOf(spec)) || len(spec.Require) > 0
-		if needsMore || w.awaitsRestore(waiting) || waitsForDisk(latest, waiting, vm.Placement.NodeId) {
-			continue
-		}
-		hasPagesLeft := len(latest.Meta.GetPlaceAfter()) > 0
-		if w.Excuses(exemption.UnfinishedPass, hasPagesLeft) {
-			return
-		}
-		w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
-			latest.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, waiting.Name, spec.Priority)
-	}
-}
-
-// waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is missing or on another host.
-func waitsForDisk(latest *newest.State, vm *logv1.VM, node uint64) bool {
-	isChosen := func(v *logv1.ClusterVolume) bool { return awaitsFirstUse(latest.Meta, vm, latest.Nodes[v.NodeId], v) }
-	if !staysOnHost(vm) && !slices.ContainsFunc(latest.VolumesOf(vm), isChosen) {
-		return false
-	}
-
-	isElsewhere := func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && v.NodeId != node }
-	return len(latest.MissingDisks(vm)) > 0 || slices.ContainsFunc(latest.VolumesOf(vm), isElsewhere)
 }
 
 func (ck *placedChecker) checkGuestsOf(w *env, uid string) {

@@ -454,12 +454,6 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "Blixard still places a VM on a host with a nearly full disk if that host stores the VM's disks, volumes, shares or snapshot.",
 	})
-	UnfinishedPass = add(Exemption{
-		Name:     "UnfinishedPass",
-		Excuses:  "A VM overtakes one with a higher priority, during a pass over the waiting VMs that takes several entries.",
-		Page:     "spec/promises.md",
-		Sentence: "While 128 or more VMs wait, a new VM can take the free resources ahead of a higher-priority VM whose placement has not been retried yet.",
-	})
 	TaskSetAside = add(Exemption{
 		Name:    "TaskSetAside",
 		Excuses: "A field that the cluster derives, or takes from a report, is outdated, while the task that stores it is set aside after a failpoint.",

@@ -84,6 +84,7 @@ func New(w *world.World, clients *client.Pool, options Options) *Checkers {
 		c.subscribe(e)
 	}
 	e.subscribeAudits()
+	on(e, func(d world.Decided) { e.used.AddMessage(d.Decision.Command.ProtoReflect()) })
 
 	// These observers come last, so that all checkers see the records from before the entry.
 	e.onGap(func(state *cluster.State) { e.before = newest.RecordsOf(state) })

@@ -42,7 +42,6 @@ func (ck *logsChecker) onDurableEntry(w *env, machine *world.Machine, storage *d
 	old, ok := ck.at[at]
 	if !ok {
 		ck.at[at] = entry
-		w.used.AddEntry(value)
 		return
 	}
 

@@ -116,7 +116,8 @@ func (ck *servicesChecker) onEntry(e world.EntryApplied) {
 }
 
 func (ck *servicesChecker) checkContainer(change newest.VMChange, container *logv1.VM) {
-	if !slices.Equal(change.Old.GetAttachments(), change.New.Attachments) {
+	hasSameAttachments := slices.EqualFunc(change.Old.GetAttachments(), change.New.Attachments, logv1.Equal)
+	if !hasSameAttachments || !logv1.Equal(change.Old.GetSpec(), change.New.Spec) {
 		ck.checkAddresses(change.Old, container)
 	}
 	if container.Spec.Service == "" {

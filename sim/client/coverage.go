@@ -1,11 +1,7 @@
 package client
 
 import (
-	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-
-	"github.com/blixard/blixard/core"
 )
 
 // This file records which fields of the log's commands a run has set.
@@ -16,18 +12,6 @@ import (
 // UsedFields are the fields of commands that had another value than their default in some
 // entry of a log, by their full names: blixard.log.v1.PowerOp.restart.
 type UsedFields map[protoreflect.FullName]bool
-
-// AddEntry adds the fields of an entry of the log.
-func (u UsedFields) AddEntry(encoded []byte) {
-	entry := &raftpb.Entry{}
-	if err := proto.Unmarshal(encoded, entry); err != nil || entry.GetType() != raftpb.EntryNormal {
-		return
-	}
-
-	if decision, _, _ := core.DecodeEntry(entry); decision != nil {
-		u.AddMessage(decision.Command.ProtoReflect())
-	}
-}
 
 // AddMessage adds the fields that are set in m, and in its nested messages.
 func (u UsedFields) AddMessage(m protoreflect.Message) {

@@ -44,6 +44,7 @@ var writeBugs = []Mutant{
 		Caught: []string{files.Marked}, Harder: onBlockFiles,
 	},
 	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "SyncCoversLaterWrites", What: "a sync answers the flushes that have arrived while it ran", Caught: losesWrites, Harder: sim.Copies},
 	{Name: "AddBeforeFlush", What: "a copy is proposed as in sync before it is flushed", Caught: losesWrites, Harder: brokenStreams},
 	{
 		Name: "InSyncVersionIgnored", What: "the cluster accepts an outdated Add", Caught: losesWrites,

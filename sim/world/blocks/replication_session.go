@@ -53,8 +53,7 @@ type ReplicationSession struct {
 	IsOpen, IsClosing bool
 	// IsFrozen is set while the process executes nothing. The Host must then postpone the calls of RunLater.
 	IsFrozen bool
-	// Flushes counts the answered flushes. WaitingSince is the time of the oldest unanswered one, or 0.
-	Flushes      int
+	// WaitingSince is when the guest has last got an answer, or else begun to wait for a flush. It is 0 without an unanswered flush.
 	WaitingSince int64
 
 	copy      *Copy
@@ -65,11 +64,9 @@ type ReplicationSession struct {
 	proposal  *logv1.InSyncChange
 	streams   []*stream
 	view      *view
-	written   position   // of the last successful write to each sector
-	flushes   []position // unanswered
-	flushedAt []int64    // when each of those was requested
-	blockedAt int64      // since when the writer takes no writes; 0: it does
-	syncedAt  int64      // when the last sync ends
+	written   position // of the last successful write to each sector
+	flushedAt []int64  // when each unanswered flush was requested
+	blockedAt int64    // since when the writer takes no writes; 0: it does
 	nextDial  int64
 	ticking   bool
 
@@ -127,7 +124,7 @@ func (s *ReplicationSession) Drain() bool {
 		return s.IsOpen
 	}
 
-	if !s.HasAcknowledgedAll() && len(s.flushes) == 0 {
+	if !s.HasAcknowledgedAll() && len(s.flushedAt) == 0 {
 		s.call(s.flush)
 	}
 	return s.HasAcknowledgedAll()
@@ -342,14 +339,30 @@ func (s *ReplicationSession) failIfMovable() {
 	}
 }
 
+// flush makes one flush of the guest, unless too many are unanswered.
 func (s *ReplicationSession) flush() {
-	if len(s.flushes) == 0 {
-		s.WaitingSince = s.copy.Host.BootTime()
+	if len(s.flushedAt) == maxPendingFlushes {
+		return
 	}
-	if len(s.flushes) < maxPendingFlushes {
-		s.flushes = append(s.flushes, s.written)
-		s.flushedAt = append(s.flushedAt, s.copy.Host.BootTime())
-		s.writer.Flush(uint64(s.Flushes + len(s.flushes)))
+
+	now := s.copy.Host.BootTime()
+	s.WaitingSince = cmp.Or(s.WaitingSince, now)
+	s.flushedAt = append(s.flushedAt, now)
+	written := s.written
+	s.writer.Flush(func() { s.finishFlush(written) })
+}
+
+// finishFlush tells the guest that the writes up to a position are durable.
+func (s *ReplicationSession) finishFlush(written position) {
+	if !s.isRunning() {
+		panic("blocks: a flush completes after the end of its session")
+	}
+
+	s.acknowledge(written)
+	s.flushedAt = s.flushedAt[1:]
+	s.WaitingSince = 0
+	if len(s.flushedAt) > 0 {
+		s.WaitingSince = s.copy.Host.BootTime()
 	}
 }
 
@@ -370,23 +383,19 @@ func (s *ReplicationSession) HangUp(ref *logv1.CopyRef) {
 	}
 }
 
-// Sync makes the writer's simulated file durable after a random delay, and then passes the result to the writer.
-func (s *ReplicationSession) Sync(number uint64) {
-	host := s.copy.Host
+// Sync begins a sync of the writer's simulated file, after the present call of the writer.
+func (s *ReplicationSession) Sync() { s.copy.Host.RunLater(1, func() { s.call(s.syncFile) }) }
+
+// syncFile makes the present content of the file durable after a random delay. Later writes stay in the cache.
+func (s *ReplicationSession) syncFile() {
+	s.writer.BeginSync()
 	covered := s.copy.file.end()
+
+	host := s.copy.Host
 	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
 	duration := int64(slow+s.copy.Delay) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
-
-	// A sync begins when the one before it has ended.
-	s.syncedAt = max(s.syncedAt, host.BootTime()) + duration
-	host.RunLater(s.syncedAt-host.BootTime(), func() {
-		s.call(func() {
-			if err := s.copy.file.syncTo(covered); err != nil {
-				s.writer.Fail(err)
-			} else {
-				s.writer.Synced(number)
-			}
-		})
+	host.RunLater(duration, func() {
+		s.call(func() { s.writer.EndSync(s.copy.file.syncTo(covered)) })
 	})
 }
 
@@ -407,23 +416,6 @@ func (s *ReplicationSession) Open() {
 	s.IsOpen = true
 	if s.Guest != nil {
 		s.copy.Host.RunLater(1, s.work)
-	}
-}
-
-// Complete acknowledges the simulated guest's oldest flush. It panics if flushes complete out of order.
-func (s *ReplicationSession) Complete(id uint64) {
-	s.Flushes++
-	if id != uint64(s.Flushes) || !s.isRunning() {
-		panic("blocks: a flush completes out of order, or after the end of its session")
-	}
-
-	s.acknowledge(s.flushes[0])
-	s.flushes = s.flushes[1:]
-	s.flushedAt = s.flushedAt[1:]
-
-	s.WaitingSince = s.copy.Host.BootTime()
-	if len(s.flushes) == 0 {
-		s.WaitingSince = 0
 	}
 }
 

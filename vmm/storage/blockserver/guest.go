@@ -226,7 +226,6 @@ func (s *replicationSession) write(request nbd.Request) error {
 		s.changed.Wait()
 	}
 
-	s.hasWritten = true
 	err := s.writer.Write(request.Offset, request.Length, request.Data)
 	s.failIfMovable(err) // with the lock, so that no mirror gets the damaged range
 	return err
@@ -237,14 +236,11 @@ func (s *replicationSession) write(request nbd.Request) error {
 func (s *replicationSession) flush() <-chan struct{} {
 	done := make(chan struct{})
 	s.with(func() {
-		switch {
-		case !s.hasWritten: // the target of a move has no session yet
+		if s.writer == nil { // the target of a move has no copy yet
 			close(done)
-		case s.isOpen:
-			s.lastFlush++
-			s.flushes[s.lastFlush] = done
-			s.writer.Flush(s.lastFlush)
+			return
 		}
+		s.writer.Flush(func() { close(done) })
 	})
 	return done
 }

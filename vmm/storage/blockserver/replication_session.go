@@ -50,17 +50,13 @@ type replicationSession struct {
 	closeBy  time.Duration // on that clock; 0 before close
 
 	// hasGuest keeps the process after a clean end, because its exit would end a VM that was handed over.
-	hasGuest   bool
-	isOpen     bool // the guest may read and write
-	isEnded    bool
-	hasWritten bool
+	hasGuest bool
+	isOpen   bool // the guest may read and write
+	isEnded  bool
 
-	syncNumber uint64                   // of the newest sync that the writer has requested
-	lastFlush  uint64                   // the newest id in flushes
-	flushes    map[uint64]chan struct{} // closed by Complete
-	lastFetch  uint64                   // the newest id in fetches
-	fetches    map[uint64]chan []byte   // answered by Fetched
-	healed     int                      // copies in the last report
+	lastFetch uint64                 // the newest id in fetches
+	fetches   map[uint64]chan []byte // answered by Fetched
+	healed    int                    // copies in the last report
 }
 
 // newReplicationSession returns a session that waits for its copy. hypervisor is nil without a guest, and
@@ -73,7 +69,6 @@ func newReplicationSession(p *process, size uint64, hypervisor device, probeMark
 		hasGuest:   hypervisor != nil,
 		syncWanted: make(chan struct{}, 1),
 		peers:      map[copyKey]*peer{},
-		flushes:    map[uint64]chan struct{}{},
 		fetches:    map[uint64]chan []byte{},
 	}
 	s.changed.L = &s.mu
@@ -186,21 +181,16 @@ func (s *replicationSession) daemonLeft() {
 	}
 }
 
-// syncLoop syncs the local file for the writer, without the lock. One sync answers all requests from before its start.
+// syncLoop syncs the local file for the writer, without the lock.
 func (s *replicationSession) syncLoop() {
 	for range s.syncWanted {
-		// The number is read first, because a later request may be for writes that this sync misses.
 		s.mu.Lock()
-		number := s.syncNumber
+		s.writer.BeginSync()
 		s.mu.Unlock()
 
 		err := s.file.Sync()
 		s.with(func() {
-			if err != nil {
-				s.writer.Fail(err)
-				return
-			}
-			s.writer.Synced(number)
+			s.writer.EndSync(err)
 			s.connectPeers()
 		})
 	}
@@ -248,21 +238,13 @@ func (r *progressReporter) report(p *process, now time.Duration, progress []*log
 
 // The methods below, and Send and HangUp, implement replica.Effects.
 
-func (s *replicationSession) Sync(number uint64) {
-	s.syncNumber = number
-	signal(s.syncWanted)
-}
+func (s *replicationSession) Sync() { signal(s.syncWanted) }
 
 func (s *replicationSession) Propose(c *logv1.InSyncChange) {
 	s.process.report(func(st *status) { st.Change = c })
 }
 
 func (s *replicationSession) Open() { s.isOpen = true }
-
-func (s *replicationSession) Complete(id uint64) {
-	close(s.flushes[id])
-	delete(s.flushes, id)
-}
 
 func (s *replicationSession) Fetched(id uint64, data []byte) {
 	s.fetches[id] <- data

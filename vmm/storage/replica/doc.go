@@ -15,7 +15,7 @@
 //   - Write: the data go to the local file, and into one ordered stream for each mirror. The guest does not wait for
 //     a mirror, unless that has more unsynced data than it syncs in about a second (flow.go).
 //   - Flush: the answer waits for the local file and for each counted mirror. Counted are the in-sync mirrors, and those
-//     that have caught up and are about to join them.
+//     that have caught up and are about to join them. Flushes share the syncs of the local file (flush.go).
 //   - Drop: the session proposes to drop a mirror that leaves a flush unanswered for [Timeout]. Flushes wait for that
 //     mirror until the session sees the commit.
 //   - Add: a mirror catches up, is counted, and is flushed. The writer's label then lists it, and the session proposes it.

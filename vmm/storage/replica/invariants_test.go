@@ -31,11 +31,11 @@ func openWithUncountedMirror(t *testing.T) *pair {
 
 func TestFlushIsNotAnsweredWithoutAnInSyncMirror(t *testing.T) {
 	p := openWithUncountedMirror(t)
-	p.writer.Flush(7)
+	p.beginFlush()
 	p.deliver()
 
 	p.wantViolation()
-	if p.flushes == 7 {
+	if p.flushes > 0 {
 		t.Error("the flush was answered, although the in-sync mirror lacks its write")
 	}
 }
@@ -53,8 +53,8 @@ func TestFlushIsNotAnsweredWithoutAMirrorWhoseAddMayCommit(t *testing.T) {
 	p.writer.desired.Peers[0].InSync = false
 	p.writer.propose(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, Ref: p.peer.Ref})
 
-	p.writer.Flush(7)
-	p.writer.Synced(p.writer.lastFlush)
+	p.beginFlush()
+	p.syncOwnFile()
 
 	p.wantViolation()
 }
@@ -62,8 +62,9 @@ func TestFlushIsNotAnsweredWithoutAMirrorWhoseAddMayCommit(t *testing.T) {
 func TestWriteIsNotDurableWithoutTheLocalFile(t *testing.T) {
 	p := newPair(t, smallConfig, "aaaaaaaa")
 	p.start()
+	p.write(0, "bb")
 	p.isOwnDiskBusy = true
-	p.writer.Flush(7)
+	p.beginFlush()
 	p.deliver()
 
 	p.writer.assertDurable(p.writer.lastFlush)

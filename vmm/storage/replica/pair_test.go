@@ -115,7 +115,7 @@ type pair struct {
 	stream   *Stream
 	queue    []Message
 	sent     map[Kind]int // messages
-	syncs    []uint64
+	mustSync bool
 	proposal *logv1.InSyncChange
 	isOpen   bool
 	isEnded  bool
@@ -166,10 +166,9 @@ func (p *pair) Send(_ *logv1.CopyRef, m Message) {
 }
 
 func (p *pair) HangUp(*logv1.CopyRef)         { p.queue = nil }
-func (p *pair) Sync(number uint64)            { p.syncs = append(p.syncs, number) }
+func (p *pair) Sync()                         { p.mustSync = true }
 func (p *pair) Propose(c *logv1.InSyncChange) { p.proposal = c }
 func (p *pair) Open()                         { p.isOpen = true }
-func (p *pair) Complete(id uint64)            { p.flushes = id }
 func (p *pair) Fetched(_ uint64, data []byte) { p.fetched = data }
 
 func (p *pair) End(err error) {
@@ -188,7 +187,7 @@ func (p *pair) start() {
 func (p *pair) begin() {
 	p.isOpen = false
 	p.isEnded = false
-	p.syncs = nil
+	p.mustSync = false
 	p.writer = NewWriter(p.config, p.own, p.own.label, fmt.Append(nil, "key ", p.desired.Version), p, p.now)
 	p.reorder()
 }
@@ -251,10 +250,8 @@ func (p *pair) deliver() {
 
 	for !p.isEnded {
 		switch {
-		case len(p.syncs) > 0 && !p.isOwnDiskBusy:
-			number := p.syncs[0]
-			p.syncs = p.syncs[1:]
-			p.writer.Synced(number)
+		case p.mustSync && !p.isOwnDiskBusy:
+			p.syncOwnFile()
 		case p.proposal != nil && len(p.changes) > 1000:
 			p.t.Fatalf("the session proposes %v without an end", p.proposal.Kind)
 		case p.proposal != nil:
@@ -265,6 +262,12 @@ func (p *pair) deliver() {
 			return
 		}
 	}
+}
+
+func (p *pair) syncOwnFile() {
+	p.mustSync = false
+	p.writer.BeginSync()
+	p.writer.EndSync(nil)
 }
 
 func (p *pair) doneAt(m Message) int64 {
@@ -343,12 +346,14 @@ func (p *pair) write(offset int, text string) int64 {
 	return waited
 }
 
+func (p *pair) beginFlush() { p.writer.Flush(func() { p.flushes++ }) }
+
 // flush returns how long the guest has waited.
 func (p *pair) flush() int64 {
 	p.t.Helper()
-	id := p.flushes + 1
-	p.writer.Flush(id)
-	return p.await("a flush", func() bool { return p.flushes == id })
+	want := p.flushes + 1
+	p.beginFlush()
+	return p.await("a flush", func() bool { return p.flushes == want })
 }
 
 func (p *pair) verify(resolution logv1.Resolution) {

@@ -13,7 +13,7 @@ const untilSuspension = 35 * tick
 func (p *pair) loseNetwork() {
 	p.isCut = true
 	p.write(0, "n")
-	p.writer.Flush(1)
+	p.beginFlush()
 	p.run(untilSuspension)
 }
 
@@ -101,7 +101,7 @@ func TestStreamThatAnswersAfterAPauseIsKept(t *testing.T) {
 	p := startPair(t)
 	stream := p.stream
 	p.write(0, "n")
-	p.writer.Flush(1)
+	p.beginFlush()
 
 	p.pause(120 * second)
 	p.awaitFirstFlush()

@@ -15,14 +15,13 @@ type Effects interface {
 	Send(*logv1.CopyRef, Message)
 	// HangUp closes that stream. The caller must pass no more of its answers.
 	HangUp(*logv1.CopyRef)
-	// Sync starts to make the local file durable. Writer.Synced follows with the number, or Writer.Fail.
-	Sync(number uint64)
+	// Sync requests one sync of the local file, between Writer.BeginSync and Writer.EndSync. No other request
+	// comes before that end.
+	Sync()
 	// Propose replaces the proposal that the host reports to the cluster. Nil withdraws it.
 	Propose(*logv1.InSyncChange)
 	// Open permits the guest's reads and writes.
 	Open()
-	// Complete answers the Writer.Flush with that id.
-	Complete(id uint64)
 	// Fetched answers the Writer.Fetch with that id. Data are nil if no in-sync copy has delivered them.
 	Fetched(id uint64, data []byte)
 	// End is the last effect. The error is nil after Writer.Close. Unanswered flushes and fetches must stay so.
@@ -47,12 +46,6 @@ const (
 	ended
 )
 
-// flush is a request that waits until all writes up to number are durable.
-type flush struct {
-	id, number uint64
-	since      int64
-}
-
 // Writer is one replication session of the host that has the right to write a volume. Times are nanoseconds of a monotonic clock.
 type Writer struct {
 	labelStore
@@ -67,6 +60,7 @@ type Writer struct {
 	phase      phase
 	phaseSince int64
 	hasOpened  bool
+	hasWritten bool // the guest has tried a write
 	// base is the checkpoint of the local file when the session began.
 	base *logv1.Checkpoint
 
@@ -74,6 +68,8 @@ type Writer struct {
 	proposal *logv1.InSyncChange // for desired.Version; may be nil
 
 	number    uint64 // counts the points in the order of writes that something waits for
+	requested uint64 // the local file must become durable up to this number
+	covered   uint64 // the newest sync that has begun makes it durable up to this number
 	synced    uint64 // the local file is durable up to this number
 	openAt    uint64 // the guest may begin when the in-sync copies are durable up to this number
 	reliedOn  uint64 // the guest has been told that the writes up to this number are durable, or may have read them
@@ -133,7 +129,7 @@ func (w *Writer) Update(desired *logv1.DesiredReplication) {
 		w.propose(&logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN})
 	case w.phase == awaitingEpoch:
 		w.enter(syncing)
-		w.effects.Sync(w.number)
+		w.requestSync(w.number)
 	case w.phase > syncing:
 		w.updateLinks()
 		w.step()
@@ -223,6 +219,7 @@ func (w *Writer) CanWrite(length uint64) bool {
 // Write stores data at offset, or length zeros if data is nil. Write requires CanWrite(len(data)), and a range within
 // the volume. After an error the range has unknown content, and the session continues unless the file has shrunk.
 func (w *Writer) Write(offset, length uint64, data []byte) error {
+	w.hasWritten = true
 	if err := w.endIfShrunk(); err != nil {
 		return err
 	}
@@ -262,45 +259,6 @@ func (w *Writer) endIfShrunk() error {
 		w.Fail(err)
 	}
 	return err
-}
-
-// Flush requests Effects.Complete when all earlier writes are durable on all in-sync copies. Flush requires
-// an open session. Flushes complete in order.
-func (w *Writer) Flush(id uint64) {
-	w.lastFlush = w.syncFile()
-	w.flushes = append(w.flushes, flush{id: id, number: w.lastFlush, since: w.now})
-	w.step()
-}
-
-// nextNumber returns a point after all writes so far.
-func (w *Writer) nextNumber() uint64 {
-	w.number++
-	return w.number
-}
-
-// syncFile starts to make all writes so far durable in the local file, and returns their number.
-func (w *Writer) syncFile() uint64 {
-	number := w.nextNumber()
-	w.own.noteRequested(number)
-	w.effects.Sync(number)
-	return number
-}
-
-// Synced reports that the Effects.Sync with a number has succeeded, and so have those before it.
-func (w *Writer) Synced(number uint64) {
-	if w.phase == ended {
-		return
-	}
-	if err := w.endIfShrunk(); err != nil {
-		return
-	}
-
-	w.synced = max(w.synced, number)
-	w.own.noteSynced(number)
-	if w.phase == syncing {
-		w.begin()
-	}
-	w.step()
 }
 
 // Close ends the session cleanly, after the guest's last request. Close waits like a flush.
@@ -407,18 +365,6 @@ func (w *Writer) step() {
 	w.completeFlushes()
 	if w.mayFinishClose() && w.assertDurable(w.lastFlush) {
 		w.finishClose()
-	}
-}
-
-// completeFlushes answers the oldest flushes, as far as their writes are durable.
-func (w *Writer) completeFlushes() {
-	for w.phase != ended && len(w.flushes) > 0 {
-		oldest := w.flushes[0]
-		if !w.isDurable(oldest.number) || !w.assertDurable(oldest.number) {
-			return
-		}
-		w.effects.Complete(oldest.id)
-		w.flushes = w.flushes[1:]
 	}
 }
 

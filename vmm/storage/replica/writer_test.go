@@ -27,6 +27,7 @@ func startPair(t *testing.T) *pair {
 // dropMirror cuts the link until the mirror has fallen out of sync.
 func (p *pair) dropMirror() {
 	p.isCut = true
+	p.writer.hasWritten = true // otherwise the flush waits for nothing
 	p.flush()
 }
 
@@ -508,7 +509,7 @@ func TestMirrorThatReconnectsAllTheTimeIsDropped(t *testing.T) {
 	p.messageTime = second
 	p.write(0, "n")
 
-	p.writer.Flush(1)
+	p.beginFlush()
 	waited := p.await("the flush", func() bool {
 		if p.now%(15*tick) == 0 {
 			p.writer.Disconnected(p.peer.Ref)
@@ -663,7 +664,7 @@ func TestMirrorWithSlowSyncsStaysInSync(t *testing.T) {
 	// The guest does not wait for its flushes, as with several processes.
 	for region := range 100 {
 		p.write(4*region, "n")
-		p.writer.Flush(uint64(region + 1))
+		p.beginFlush()
 	}
 	p.await("the last flush", func() bool { return p.flushes == 100 })
 

@@ -40,16 +40,44 @@ func (s *server) handleHeartbeat(heartbeat *logv1.Heartbeat) {
 // observeHeartbeat notes which boot of a host is running, and proposes what the heartbeat changes in the state.
 func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) {
 	view := l.viewOfHost(node.Id)
-	view.anyHeartbeatAt = l.now.Boot
+	l.noteContactWithBoot(view, node, heartbeat.BootId)
+
+	// An overtaken heartbeat still gets its Grant, because the later one may have been only a status report.
+	if view.order.isOvertaken(heartbeat) {
+		mark.Reach("leases: a heartbeat arrives after a later one")
+		return
+	}
+	isDuplicate := view.order.isNewest(heartbeat)
+	view.order.setNewest(heartbeat)
+
 	l.followHost(view, node, heartbeat)
 	l.noteReachable(heartbeat)
-
-	isOwner := node.Host.BootId == heartbeat.BootId
-	if isOwner {
+	l.noteReport(view, heartbeat)
+	if node.Host.BootId == heartbeat.BootId {
 		l.noteLapse(view, node.Host, heartbeat)
-		view.ownerHeartbeatAt = l.now.Boot
-		view.routedRevision = heartbeat.RoutedRevision
 		l.noteLeaseLengths(view, node.Host, heartbeat)
+		view.routedRevision = heartbeat.RoutedRevision
+	}
+
+	// The network may repeat an old heartbeat, which does not show that the machine is on again.
+	if isDuplicate && node.Host.Off {
+		mark.Reach("leases: a heartbeat is repeated after its host was declared off")
+		return
+	}
+	l.try("heartbeat", func() { l.recordHeartbeat(view, node, heartbeat) })
+}
+
+// noteContactWithBoot notes that a heartbeat of a boot has arrived. Its content may be outdated, so this function does not get it.
+func (l *leader) noteContactWithBoot(view *hostView, node *logv1.Node, boot string) {
+	view.anyHeartbeatAt = l.now.Boot
+
+	isOwner := node.Host.BootId == boot
+	if isOwner {
+		// A silent host has asked for no Grant, so its lapse counts from its return.
+		if l.now.Boot-view.ownerHeartbeatAt >= l.maxSilence(view) {
+			view.lapsedAt = 0
+		}
+		view.ownerHeartbeatAt = l.now.Boot
 
 		// The operator has confirmed the wrong machine as off, and that fence would release VMs that still run.
 		l.queue.withdraw(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{NodeId: node.Id, Off: true}}})
@@ -60,36 +88,18 @@ func (l *leader) observeHeartbeat(node *logv1.Node, heartbeat *logv1.Heartbeat) 
 		view.lastHeartbeatAt = l.now.Boot
 		l.queue.withdraw(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node.Id, Suspect: true}}})
 	} else {
-		l.detectClone(view, node, heartbeat.BootId)
+		l.detectClone(view, node, boot)
 		l.suspectIfRebooted(view, node)
 	}
-
-	// An overtaken heartbeat has outdated reports.
-	isDuplicate := heartbeat.Nonce == view.newestNonce
-	if view.isOvertaken(heartbeat.Nonce) {
-		mark.Reach("leases: a heartbeat arrives after a later one")
-		return
-	}
-	view.newestNonce = heartbeat.Nonce
-	l.noteReport(view, heartbeat)
-
-	// The network may repeat an old heartbeat, which does not show that the machine is on again.
-	if isDuplicate && node.Host.Off {
-		mark.Reach("leases: a heartbeat is repeated after its host was declared off")
-		return
-	}
-	l.try("heartbeat", func() { l.recordHeartbeat(view, node, heartbeat) })
 }
 
 // noteLapse updates view.lapsedAt with a heartbeat of the epoch's owner.
 func (l *leader) noteLapse(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
 	lacksLease := heartbeat.Lapsed || heartbeat.Epoch != host.Epoch
-	followsSilence := l.now.Boot-view.ownerHeartbeatAt >= l.maxSilence(view)
-
 	switch {
 	case !lacksLease:
 		view.lapsedAt = 0
-	case view.lapsedAt == 0 || followsSilence:
+	case view.lapsedAt == 0:
 		view.lapsedAt = l.now.Boot
 	}
 }
@@ -101,14 +111,6 @@ func hasActiveEpoch(node *logv1.Node) bool {
 
 // holdsLeases reports whether a node has an active epoch, and was not removed as lost. node may be nil.
 func holdsLeases(node *logv1.Node) bool { return hasActiveEpoch(node) && !node.Lost }
-
-// isOvertaken reports whether a later heartbeat of the same daemon has arrived already. A daemon counts its
-// nonces up from a random number, so a nonce far behind the newest one is from another daemon.
-func (v *hostView) isOvertaken(nonce uint64) bool {
-	const maxOvertaken = 1 << 16
-	behind := v.newestNonce - nonce // wraps around for a later nonce
-	return behind > 0 && behind < maxOvertaken
-}
 
 // detectClone handles a heartbeat from a boot that does not own the host's epoch, which is normal for a
 // while after a reboot. If the two boots alternate, they are two machines, and the newcomer is

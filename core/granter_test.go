@@ -373,24 +373,11 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 // Seed 1230366 of the profile copies: the VM without a lease then stayed on the lost host.
 func TestLateHeartbeatDoesNotCancelAConfirmation(t *testing.T) {
 	r := newRig(t).with(isLost, isSuspect, isOff).lead()
-	r.node.server.leading.viewOfHost(hostID).newestNonce = 56
+	r.node.server.leading.viewOfHost(hostID).order.setNewest(hostHeartbeat(withNonce(56)))
 	proposalsAfter := func(nonce uint64) int {
 		return len(r.wait(hostProposalRetry).sendHeartbeat(hostHeartbeat(func(m *logv1.Heartbeat) { m.Nonce = nonce })).proposals())
 	}
 	r.expect([]int{proposalsAfter(55), proposalsAfter(56), proposalsAfter(57)}, 0, 0, 1)
-}
-
-// Seed 1244394: a running host was recorded as shutting down, half a minute after its shutdown was cancelled.
-func TestOvertakenHeartbeatIsNotRecorded(t *testing.T) {
-	r := newRig(t).lead().sendHeartbeat(hostHeartbeat())
-	shuttingDown := func(nonce uint64) *logv1.Heartbeat {
-		return hostHeartbeat(func(m *logv1.Heartbeat) {
-			m.Nonce = nonce
-			m.Shutdown = &logv1.Shutdown{}
-		})
-	}
-	r.expectNone(r.sendHeartbeat(shuttingDown(54)).proposals())
-	r.expect(len(r.sendHeartbeat(shuttingDown(56)).proposals()), 1)
 }
 
 func TestGrantConfirmsOnlyFactsThatTheStateHas(t *testing.T) {

@@ -63,7 +63,7 @@ type hostView struct {
 	anyHeartbeatAt   int64 // last heartbeat of any boot
 	reachableAt      int64 // last report that the machine has answered a probe, or 0
 	lapsedAt         int64 // the first of the latest heartbeats, if the host had no lease at any of them; otherwise 0
-	newestNonce      uint64
+	order            heartbeatOrder
 	lastReport       lastReport
 	calledAt         int64 // when callHost last sent it a ServerList
 

@@ -259,10 +259,10 @@ func (n *Node) handleMessage(in Receive) error {
 		return nil
 	}
 
-	// A clone may run another binary than the node, so its maximum cluster version does not count.
+	// A clone may run another binary than the node, so its maximum cluster version does not count. Nor does that of an earlier daemon.
 	mayBeFromClone := envelope.GetHello() != nil || envelope.GetServerList() != nil
 	isLeader := n.server != nil && n.server.leading != nil
-	if isLeader && !mayBeFromClone {
+	if isLeader && !mayBeFromClone && !n.server.leading.hasOvertakenHeartbeat(envelope) {
 		n.server.leading.recordMaxClusterVersion(envelope.From, envelope.MaxClusterVersion)
 	}
 

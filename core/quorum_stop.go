@@ -149,11 +149,6 @@ func (l *leader) releaseStoppingVoters() {
 
 // noteLeaseLengths updates view.outlastsRestart with a heartbeat of the epoch's owner.
 func (l *leader) noteLeaseLengths(view *hostView, host *logv1.HostState, heartbeat *logv1.Heartbeat) {
-	// An old heartbeat may be from a time when the host had no VMs, and so needed no longer lease.
-	if view.isOvertaken(heartbeat.Nonce) {
-		return
-	}
-
 	// A restart may follow another one. Until the log has had time to shorten the leases, the host reports the longer ones.
 	withdrawsFact := heartbeat.Facts != nil && !heartbeat.Facts.Restarting
 	if host.Facts.GetRestarting() && (withdrawsFact || !l.quorumStops()) {

@@ -43,6 +43,7 @@ func (s *Simulation) recordDisasters() {
 // runRestores runs the disasters of a random world, and the phases after them.
 func (s *Simulation) runRestores() {
 	mix := s.config.Mix
+	s.disturbStoppers(mix.Disaster)
 	s.runDisaster(mix.Disaster)
 
 	wasRestored := s.Generation > 1

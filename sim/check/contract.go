@@ -24,6 +24,7 @@ func (ck *contractChecker) subscribe(w *env) {
 		}
 		ck.contractOf(machine).Begins()
 	})
+	on(w, func(e world.StopperStarted) { ck.contractOf(e.Daemon.Machine).Begins() })
 	on(w, func(e world.ActionIssued) { ck.contractOf(e.Daemon.Machine).Issued(e.Action) })
 	on(w, func(e world.HostObserved) { ck.onObservation(w, e.Machine, e.Observed) })
 	on(w, func(e world.MachineCloned) { delete(ck.hosts, e.Clone) }) // its earlier reports were about other files

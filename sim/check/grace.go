@@ -13,11 +13,14 @@ import (
 
 // graceChecker checks that a host asks a guest to power off, and waits for the grace period of its
 // spec, before it kills the guest. A request can give another period to a guest that is older than the request.
-// A suspension does not count, once the daemon has the report of its end.
+// A suspension does not count, once the daemon has the report of its end. A machine that leaves a restored cluster may
+// kill a suspended guest at once, because no lease will ever thaw it.
 type graceChecker struct {
 	shutdowns map[*world.Dir]*shutdown
 	// suspendedFor has the total length of the suspensions in the last report of each guest.
 	suspendedFor map[*world.Dir]uint64
+	// isSuspended is set while the last report of a guest shows a suspension.
+	isSuspended map[*world.Dir]bool
 }
 
 // shutdown is the progress of one daemon in ending a guest.
@@ -32,8 +35,10 @@ type shutdown struct {
 func (ck *graceChecker) subscribe(w *env) {
 	ck.shutdowns = map[*world.Dir]*shutdown{}
 	on(w, func(e world.ActionIssued) { ck.onAction(w, e.Daemon, e.Action) })
+	on(w, func(e world.StopperDone) { ck.onStopperDone(w, e.Daemon) })
 
 	ck.suspendedFor = map[*world.Dir]uint64{}
+	ck.isSuspended = map[*world.Dir]bool{}
 	on(w, func(e world.HostObserved) {
 		for _, report := range e.Observed.Reports {
 			ck.onReport(e.Machine, report)
@@ -49,9 +54,17 @@ func (ck *graceChecker) onReport(machine *world.Machine, report vmm.Report) {
 	}
 	lost := int64(report.Suspension.Total) - int64(ck.suspendedFor[dir])
 	ck.suspendedFor[dir] = report.Suspension.Total
+	ck.isSuspended[dir] = report.Suspension.Since != 0
 
 	if progress := ck.shutdowns[dir]; lost > 0 && progress != nil && progress.deadline != 0 {
 		progress.deadline = min(progress.deadline+lost, machine.BootTime()+progress.grace)
+	}
+}
+
+// onStopperDone treats each remaining guest as killed, because that is the daemon's next step.
+func (ck *graceChecker) onStopperDone(w *env, daemon *world.Daemon) {
+	for _, guest := range daemon.Machine.Guests {
+		ck.onAction(w, daemon, vmm.Action{Verb: vmm.Kill, Instance: guest.Instance})
 	}
 }
 
@@ -90,7 +103,7 @@ func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action
 
 	w.checks["grace"]++
 	isEarly := progress.deadline == 0 || now < progress.deadline
-	if isEarly && !w.mayKillAtOnce(daemon.Machine, dir, action) {
+	if isEarly && !ck.mayKillAtOnce(w, daemon, dir, action) {
 		w.FailRun("a guest gets its grace period", "%s kills %s at %v; its grace period ends at %v (0: it was not asked to power off)",
 			daemon.Machine.Name, dir.Guest.Instance, time.Duration(now), time.Duration(progress.deadline))
 	}
@@ -106,7 +119,12 @@ func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
 }
 
 // mayKillAtOnce reports whether the target of a Kill has no claim to a grace period.
-func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Action) bool {
+func (ck *graceChecker) mayKillAtOnce(w *env, daemon *world.Daemon, dir *world.Dir, kill vmm.Action) bool {
+	if daemon.HasStopper() {
+		return ck.isSuspended[dir]
+	}
+
+	machine := daemon.Machine
 	guest := dir.Guest
 	isReverted := kill.Assignment.GetRestore().GetIndex() > dir.Restored
 

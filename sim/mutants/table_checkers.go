@@ -150,6 +150,10 @@ var checkerBugs = []Mutant{
 		Caught: []string{"a guest gets its grace period"},
 	},
 	{
+		Name: "StopperEndsEarly", What: "a node that leaves a restored cluster waits only for the first of its guests",
+		Caught: []string{"a guest gets its grace period"}, Harder: inProfile("resuming"),
+	},
+	{
 		Name: "SuspensionUsesGrace", What: "the time for which a guest is suspended counts against its grace period",
 		Caught: []string{"a guest gets its grace period"}, Harder: inProfile("suspending"),
 	},

@@ -22,7 +22,8 @@ import (
 type Daemon struct {
 	Machine  *Machine
 	PID      uint64
-	Node     *core.Node
+	Node     *core.Node   // nil with a stopper
+	stopper  *vmm.Stopper // see leave.go; may be nil
 	Paused   bool
 	held     []queued
 	tickHeld bool // held contains a tick
@@ -57,6 +58,10 @@ type Daemon struct {
 // StartDaemon opens the node from what the disk holds.
 func (m *Machine) StartDaemon() {
 	w := m.w
+	if m.needsStopper {
+		m.startStopper()
+		return
+	}
 	if !m.needsDaemon() {
 		return
 	}
@@ -155,6 +160,7 @@ func (d *Daemon) scheduleFirstInputs() {
 
 // StopDaemon simulates SIGKILL. With hangUp, the peers see their connections close.
 func (m *Machine) StopDaemon(hangUp bool) {
+	m.stoppingDaemon = nil
 	d := m.Daemon
 	if d == nil {
 		return

@@ -74,6 +74,10 @@ type (
 	}
 	// DaemonStopping precedes the end of a daemon.
 	DaemonStopping struct{ Machine *Machine }
+	// StopperStarted has a new daemon that only shuts down the guests of an old cluster.
+	StopperStarted struct{ Daemon *Daemon }
+	// StopperDone has such a daemon before it kills the processes that are left.
+	StopperDone struct{ Daemon *Daemon }
 	// VersionDeclared has the highest cluster version that the binary of a node supports.
 	VersionDeclared struct {
 		Node              uint64
@@ -330,6 +334,8 @@ func (FailpointFired) isEvent()   {}
 func (CrashPointPassed) isEvent() {}
 func (DaemonStarted) isEvent()    {}
 func (DaemonStopping) isEvent()   {}
+func (StopperStarted) isEvent()   {}
+func (StopperDone) isEvent()      {}
 func (VersionDeclared) isEvent()  {}
 func (ServerRefused) isEvent()    {}
 func (MachineCloned) isEvent()    {}

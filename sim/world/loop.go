@@ -146,7 +146,7 @@ func (w *World) admitEvent(e *queued) bool {
 	}
 
 	// All other kinds are for the daemon.
-	daemon := m.Daemon
+	daemon := m.Executor()
 	if daemon == nil || daemon.PID != e.owner {
 		return false
 	}
@@ -177,14 +177,14 @@ func (w *World) dispatchEvent(e queued) {
 	case evRequestEnd:
 		m.Daemon.checkAnswered(e.n)
 	case evObserve:
-		m.Daemon.observeVM(e.ref.(*Dir))
+		m.Executor().observeVM(e.ref.(*Dir))
 	case evObserved:
 		in := e.ref.(core.Observed)
 		w.LogEvent(m, in)
 		Emit(w, HostObserved{m, in})
-		m.Daemon.stepNode(in)
+		m.Executor().takeObservation(in)
 	case evAction:
-		m.Daemon.runNextAction(e.ref.(*actionQueue))
+		m.Executor().runNextAction(e.ref.(*actionQueue))
 	case evBuilt:
 		m.Daemon.finishBuild(e.ref.(buildResult))
 	case evProbed:
@@ -200,7 +200,7 @@ func (w *World) dispatchEvent(e queued) {
 	case evPrune:
 		m.Daemon.pruneSnapshots(e.ref.(vmm.Action))
 	case evTimeout:
-		m.Daemon.handleTimeout(e.ref.(*actionQueue), e.n)
+		m.Executor().handleTimeout(e.ref.(*actionQueue), e.n)
 
 	case evDurable:
 		m.finishWrite(e.n)

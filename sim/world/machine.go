@@ -31,6 +31,7 @@ type Machine struct {
 	w  *World
 	On bool
 	shutdownState
+	leavingState
 	Boots             uint64
 	AsleepUntil       int64 // real time at which a suspend ends
 	BootID            string

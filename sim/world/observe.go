@@ -47,7 +47,7 @@ func (m *Machine) NotifyChange(dir *Dir) {
 	}
 	m.followCopies()
 
-	d := m.Daemon
+	d := m.Executor()
 	if d == nil {
 		return
 	}

@@ -96,13 +96,6 @@ func (w *World) RestoreCluster(m *Machine) {
 	w.callOldMachines(identity.Generation)
 }
 
-// LeaveOldCluster stops the daemon permanently, as the first step of a rejoin does. then is called when all VMs have ended.
-func (m *Machine) LeaveOldCluster(then func()) {
-	m.leftGeneration = m.Generation
-	m.StopDaemon(true)
-	m.EndEarlierInstances(then)
-}
-
 // Reinstall reboots the machine with an empty disk.
 func (m *Machine) Reinstall() {
 	m.PowerOff()

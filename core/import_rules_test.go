@@ -74,6 +74,7 @@ var purePackages = []string{
 	"core/record", "core/rehearse", "core/schedule", "core/sorted", "core/text", "core/vmspec",
 	"core/backup", "core/backup/calendar", "proto/advice", "proto/vocab", "rpc/deploy/rollout", "rpc/tails",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/mark", "vmm/network/netplan", "vmm/shim", "vmm/storage/diskimage", "vmm/storage/replica",
+	"vmm/vmrecord",
 }
 
 var impureImports = []string{

@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -8,12 +9,10 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/blixard/blixard/proto/vocab"
-	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // maxParallelAdoptions limits how many VMs are inspected at once. A shim that does not respond takes seconds.
@@ -101,100 +100,72 @@ func (v *vm) adoptInstance() {
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
 	}
-	start, err := vmdir.ReadStart(v.paths.Run)
-	hasStartFile := err == nil
-
-	v.recordLost = rec == nil
-	if v.recordLost {
-		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
-		// migration target, and a stopped guest is not resumed.
-		rec = &record{Instance: shim.Instance{UID: v.uid}}
-		rec.Incoming = hasStartFile && slices.Contains(start.Argv, "-incoming") && len(start.Inherit) == 0
+	found := vmrecord.Found{UID: v.uid, BootID: v.h.bootID, Stored: rec.core()}
+	if start, err := vmdir.ReadStart(v.paths.Run); err == nil {
+		found.Start = &start
 	}
+	shimState := v.adoptShim()
+	found.Shim = shimState.Shim
+	found.ShimResponds = shimState.Fate == shimclient.Alive
+	found.Traces = v.findTraces()
 
-	// The record is written before the start file. If they differ, the recorded attempt never started,
-	// and the run directory belongs to the previous attempt.
-	wasSpawned := hasStartFile && (start.Instance == rec.Instance || rec.Instance.Attempt == 0)
-	if wasSpawned {
-		rec.Instance = start.Instance
-	}
-	if rec.Exit == nil { // the guest may have run under the earlier daemon, or without one
-		rec.NeverRan = false
-	}
-	v.rec = rec
+	adopted, fate := vmrecord.Adopt(found)
+	v.rec = cmp.Or(rec, new(record))
+	v.rec.Record = adopted
+	v.alive = fate == vmrecord.Alive
 
-	v.h.volumes.Remember(rec.Volumes)
-	v.prefetchSecrets(rec.Secrets)
-	if rec.User != nil && v.h.users != nil {
-		_, err := v.h.users.Assign(v.uid, rec.User)
+	v.h.volumes.Remember(v.rec.Volumes)
+	v.prefetchSecrets(v.rec.Secrets)
+	if v.rec.User != nil && v.h.users != nil {
+		_, err := v.h.users.Assign(v.uid, v.rec.User)
 		v.h.warnIfError("failed to find the user of a VM", err)
 	}
 
-	v.alive = v.adoptShim()
-	if !v.alive && rec.Exit == nil {
-		v.recoverExit(wasSpawned)
+	if fate == vmrecord.JustEnded {
+		v.rec.NoteEnd(v.readExit(), v.ready)
+		v.noteProgramExit()
 	}
-	if !v.alive && hasStartFile {
+	if !v.alive && found.Start != nil {
 		v.saveRecord() // save the exit before the start file is removed
-		v.alive = !v.cancelStart()
+		if !v.cancelStart() {
+			v.alive = true
+			v.rec.NoteAlive(v.h.bootID)
+		}
 	}
 	if !v.alive {
+		v.disconnectShim() // the shim may have ended since its response
 		v.releaseResources()
 		return
 	}
-
-	v.h.warnIfError("failed to read the containers of a pod, which are not supervised until it restarts", v.loadPod())
-	v.h.volumes.Adopt(v.uid, rec.Volumes)
-	if !v.belongsElsewhere() {
-		v.h.volumes.BeginReplicationSessions(v.uid, nil)
-	}
-	rec.Exit = nil
-	rec.NeverRan = false
+	v.adoptLiveInstance(shimState)
 }
 
-// adoptShim connects to the shim of an earlier daemon, and reports whether the instance may be alive. The shim's
-// instance and lease replace those in the record.
-func (v *vm) adoptShim() bool {
+// adoptShim connects to the shim of an earlier daemon, and returns its state. The result is zero if no shim may be alive.
+func (v *vm) adoptShim() shimclient.State {
 	conn, state, err := shimclient.Adopt(v.paths.Run)
 	if err != nil {
-		v.h.cfg.Log.Error("failed to inspect a VM, which counts as running", "vm", v.rec.Instance, "err", err)
-		return true
+		v.h.cfg.Log.Error("failed to inspect the shim of a VM", "uid", v.uid, "err", err)
+		return shimclient.State{}
 	}
 	if state.Fate != shimclient.Alive && state.Fate != shimclient.Silent {
-		return false
+		return shimclient.State{}
 	}
 
 	v.shim = conn
-	if state.Shim == nil {
-		return true
-	}
-	v.rec.Instance = state.Shim.Instance
-	v.h.setLacksCgroup(v.uid, state.Shim.Cgroup == "")
-
-	// Only a responding shim is reliable: shim.json may predate a Rebind.
-	if state.Fate == shimclient.Alive {
-		v.rec.reconcileLease(*state.Shim)
-	}
-	v.adoptSuspension(state)
-	return true
+	return state
 }
 
-// recoverExit determines how an instance ended while no daemon was running.
-func (v *vm) recoverExit(wasSpawned bool) {
-	if wasSpawned {
-		v.rec.Exit = v.readExit()
-		v.noteProgramExit()
-		v.rec.Boot = ""
-		return
+// adoptLiveInstance takes over the resources of an instance that may have a process.
+func (v *vm) adoptLiveInstance(state shimclient.State) {
+	v.wasSpawned = true
+	if state.Shim != nil {
+		v.h.setLacksCgroup(v.uid, state.Shim.Cgroup == "")
+		v.adoptSuspension(state)
 	}
 
-	// A restart of the host removes the run directory, so only the boot id shows it.
-	wasHostRestarted := v.rec.Boot != "" && v.rec.Boot != v.h.bootID
-	if wasHostRestarted && v.rec.HandedOver == 0 {
-		v.rec.Exit = &vmm.Exit{
-			Code:    killedExitCode,
-			Reason:  vocab.HostRestarted,
-			Message: "the host was restarted, or lost power, while the VM ran",
-		}
+	v.h.warnIfError("failed to read the containers of a pod, which are not supervised until it restarts", v.loadPod())
+	v.h.volumes.Adopt(v.uid, v.rec.Volumes)
+	if !v.rec.BelongsElsewhere() {
+		v.h.volumes.BeginReplicationSessions(v.uid, nil)
 	}
 }

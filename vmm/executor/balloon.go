@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // A Balloon action waits until the guest has its size, or has made no progress for balloonStall, and at most
@@ -27,7 +28,7 @@ func (v *vm) resizeMemory(ctx context.Context, action vmm.Action) error {
 		return err
 	}
 	if v.isMigrating() {
-		return errNotOwner
+		return vmrecord.ErrNotOwner
 	}
 
 	balloon, ok := v.monitor.(driver.Ballooner)

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // A Build may take an hour, so it runs in its own goroutine while the VM's queue handles other
@@ -117,8 +118,7 @@ func (v *vm) createRecord(action vmm.Action) error {
 		return fmt.Errorf("create the VM's directory: %w", err)
 	}
 
-	rec := record{Instance: action.Instance, Name: action.Assignment.Name}
-	rec.Instance.Attempt = 0
+	rec := record{Record: vmrecord.Unstarted(action.Instance), Name: action.Assignment.Name}
 	if isNixSpec(action.Assignment.Spec) {
 		rec.Nix = &nixRunners{}
 	}
@@ -169,7 +169,7 @@ func (v *vm) recordBuildResult(action vmm.Action, runner *logv1.Runner) ([]vmm.R
 	}
 
 	// Other actions have run during the Build, so the VM may have been removed or replaced.
-	if v.rec == nil || !v.ownsFiles(action) {
+	if v.rec == nil || !v.rec.BelongsTo(action.Instance) {
 		return reports, vmm.ErrSuperseded
 	}
 	v.rec.Nix = v.rec.Nix.recordBuild(runner.StorePath, action.Assignment.SpecGeneration)

@@ -58,9 +58,10 @@
 //
 // # Liveness
 //
-// Only an instance's lock, process and cgroup determine whether it is alive (shimclient.Dead). The file
+// Only an instance's locks, process and cgroup determine whether it is alive: see processes.go. The file
 // instance.json adds facts that those cannot show, such as the lease class of a page, or an exit
-// that no shim recorded. The end of a lease proves nothing: a suspended instance is alive, and keeps its locks.
+// that no shim recorded. Package vmrecord has the decisions that depend on them. The end of a lease proves nothing:
+// a suspended instance is alive, and keeps its locks.
 //
 // # What the executor uses
 //

@@ -18,21 +18,11 @@ func signalExitCode(signal syscall.Signal) int32 { return 128 + int32(signal) }
 // killedExitCode is the signalExitCode of SIGKILL.
 const killedExitCode = 128 + int32(syscall.SIGKILL)
 
-// checkExit checks whether a live instance has exited. If so, it records the exit and releases the
-// instance's resources.
-func (v *vm) checkExit() {
-	if !v.alive || !shimclient.Dead(v.paths.Run) {
-		return
-	}
-
-	v.rec.Exit = v.readExit()
+// recordExit records the exit of a live instance whose processes have ended, and releases its resources. Only
+// settleProcesses calls it.
+func (v *vm) recordExit() {
+	v.rec.NoteEnd(v.readExit(), v.ready)
 	v.noteProgramExit()
-	if v.ready {
-		v.rec.NeverRan = false
-	}
-	v.rec.Next = nil
-	v.rec.Offered = 0
-	v.rec.Boot = ""
 	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // a short job ends between two polls
 
 	v.stopWatching()

@@ -13,8 +13,8 @@ import (
 	"github.com/blixard/blixard/vmm/storage"
 )
 
-// When the disk of the host hangs, so does each queue that touches it. The code in this file uses no queue, and only
-// its probes touch a file outside of the run directory.
+// When the disk of the host hangs, so does each queue that touches it. The code in this file uses no queue, and touches a
+// file outside of the run directory only in its probes, or if that directory is lost.
 
 // watchDisk keeps HostFacts.disk_hangs up to date, until the host is closed.
 func (h *Host) watchDisk() {
@@ -80,7 +80,18 @@ func (v *vm) abandon(a vmm.Action) error {
 	v.spawning.Lock()
 	defer v.spawning.Unlock()
 	v.abandonedBy = a.ID
-	return shimclient.Halt(v.paths.Run)
+	if err := shimclient.Halt(v.paths.Run); err != nil {
+		return err
+	}
+	if !v.wasSpawned || v.hasRunLock() {
+		return nil
+	}
+
+	// The run directory is lost, so Halt has found nothing to kill. Only the disk can show the end, even if that hangs.
+	if err := v.killStrays(); err != nil {
+		return err
+	}
+	return v.findTraces().CheckNoProcess()
 }
 
 // spawnUnlessAbandoned starts a shim, unless an Abandon has overtaken the action.
@@ -90,5 +101,6 @@ func (v *vm) spawnUnlessAbandoned(ctx context.Context, a vmm.Action, start shim.
 	if a.ID < v.abandonedBy {
 		return nil, errAbandoned
 	}
+	v.wasSpawned = true
 	return v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, start)
 }

@@ -183,6 +183,9 @@ func (b *bench) sendAction(a vmm.Action) {
 		b.convert(&a)
 	}
 	a.Assignment = withOwnVolumes(a.Assignment)
+	if a.Assignment != nil { // as in a cluster, where 0 shows a lost record
+		a.Assignment.RunGeneration = max(a.Assignment.RunGeneration, 1)
+	}
 	b.mu.Lock()
 	b.contract.Issued(a)
 	b.mu.Unlock()
@@ -399,7 +402,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 	if err := b.doVerb(vmm.Start, newInstance("1-5", 2), a); err == nil || !strings.Contains(err.Error(), "is running") {
 		t.Errorf("a second one was started: %v", err)
 	}
-	if err := b.doVerb(vmm.Remove, i, nil); err == nil || !strings.Contains(err.Error(), "still running") {
+	if err := b.doVerb(vmm.Remove, i, nil); err == nil || !strings.Contains(err.Error(), "the VM is running") {
 		t.Errorf("removed while alive: %v", err)
 	}
 	if err := b.doVerb(vmm.Kill, newInstance("1-5", 9), nil); err == nil {

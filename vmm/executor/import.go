@@ -14,7 +14,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/ext4"
@@ -101,7 +100,7 @@ func (v *vm) importOriginals(ctx context.Context, assignment *logv1.Assignment) 
 	}
 
 	// A process that this daemon does not know may still be an instance of the VM.
-	if err := storage.CheckDirUnlocked(vfs.OS, v.paths.State); err != nil {
+	if err := v.findTraces().CheckNoProcess(); err != nil {
 		return err
 	}
 	if assignment.TakeOver != "" {

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // This file monitors a live instance. Its start is in start.go, and its end in exit.go.
@@ -61,8 +62,7 @@ func (v *vm) openMonitor() {
 	})
 
 	// A guest that runs on another host must not be resumed here.
-	mayHaveLeft := v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0
-	if origin, ok := v.monitor.(migrate.Origin); ok && mayHaveLeft {
+	if origin, ok := v.monitor.(migrate.Origin); ok && v.rec.MayHaveLeft() {
 		origin.ForbidResume()
 	}
 	if counter, ok := v.monitor.(driver.DiskCounter); ok {
@@ -88,20 +88,20 @@ func (v *vm) watchExit(ctx context.Context) {
 	conn := v.shim
 	v.h.workers.Go(func() {
 		defer noteExit()
-		if awaitDead(ctx, conn, v.paths.Run) {
+		if v.awaitDead(ctx, conn) {
 			v.q.push(reportExit)
 		}
 	})
 }
 
-// awaitDead reports whether all processes of the instance in a run directory end before ctx does. conn may be nil.
-func awaitDead(ctx context.Context, conn *shimclient.Shim, run string) bool {
+// awaitDead reports whether all processes of the instance end before ctx does. conn may be nil. Any goroutine may call it.
+func (v *vm) awaitDead(ctx context.Context, conn *shimclient.Shim) bool {
 	if conn != nil {
 		_, _ = conn.Wait(ctx) // checkExit reads the exit, in the queue
 	}
 
 	// Processes may outlast the connection to the shim.
-	for delay := time.Millisecond; !shimclient.Dead(run); delay = min(2*delay, 200*time.Millisecond) {
+	for delay := time.Millisecond; v.findTraces().MayHaveProcess(); delay = min(2*delay, 200*time.Millisecond) {
 		if !ctxtime.Sleep(ctx, delay) {
 			return false
 		}
@@ -127,21 +127,18 @@ func (v *vm) onGuestState(state driver.State) {
 		return
 	}
 
-	// The hypervisor's state resolves an offer: see record.Offered.
-	if v.rec.Offered != 0 && state == driver.MigratedOut {
+	switch v.rec.ResolveOffer(state == driver.MigratedOut, v.sending != nil) {
+	case vmrecord.Left:
 		v.recordHandover(v.rec.Offered)
 		return
-	}
-	if v.rec.Offered != 0 && v.sending == nil { // an earlier daemon began a switchover that did not complete
-		v.clearOffer()
+	case vmrecord.Stayed:
+		v.withdrawOffer()
 		if origin, ok := v.monitor.(migrate.Origin); ok {
 			const guestStays = true
 			origin.EndSend(guestStays)
 		}
-		v.onGuestState(state)
-		return
+	case vmrecord.Undecided:
 	}
-
 	v.applyGuestState(state)
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // leases are this host's lease pages, one per epoch and length. A page is deleted only by an action,
@@ -22,11 +23,7 @@ type leases struct {
 // pagePath returns the path of the page for an epoch and a lease length. For ms 0, which means no
 // lease, it returns "".
 func (l *leases) pagePath(host shim.Host, ms uint32) string {
-	if ms == 0 {
-		return ""
-	}
-	name := shim.PageName(shim.Page{Host: host, Lease: uint64(ms) * nanosPerMs})
-	return filepath.Join(l.dir, name)
+	return vmrecord.PagePath(l.dir, host, ms)
 }
 
 // nanosPerMs converts the lease lengths of actions, in milliseconds, to those of pages.

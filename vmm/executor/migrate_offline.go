@@ -2,13 +2,13 @@ package executor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // This file has both sides of an offline move: see vmm/migrate_disks.go.
@@ -29,8 +29,8 @@ func (v *vm) handOverVolumes(action vmm.Action) error {
 			return err
 		}
 	}
-	if v.alive || !v.ownsFiles(action) {
-		return errors.New("the disks can't be copied, because the VM is running or not on this host")
+	if err := v.rec.CheckUnused(action.Instance, v.settleProcesses()); err != nil {
+		return fmt.Errorf("the disks can't be copied: %w", err)
 	}
 
 	if err := v.resolveRestore(); err != nil {
@@ -44,10 +44,12 @@ func (v *vm) handOverVolumes(action vmm.Action) error {
 	if err != nil {
 		return err
 	}
-	rec := *v.rec
-	rec.HandedOver = action.Assignment.Migration.Id
-	rec.Leaving = volumes
-	return v.replaceRecord(rec)
+	return v.rec.HandOverDisks(action.Assignment.Migration.Id, func(next vmrecord.Record) error {
+		rec := *v.rec
+		rec.Record = next
+		rec.Leaving = volumes
+		return v.replaceRecord(rec)
+	})
 }
 
 // ExportVolume writes a volume of a VM that was handed over in an offline move. The export fails if the VM starts
@@ -120,14 +122,8 @@ func (v *vm) pullVolume(ctx context.Context, assignment *logv1.Assignment, desir
 
 // recordArrival records that all volumes of a move are complete.
 func (v *vm) recordArrival(action vmm.Action) error {
-	if v.rec == nil || !v.ownsFiles(action) {
+	if v.rec == nil || v.rec.CheckUnused(action.Instance, v.settleProcesses()) != nil {
 		return vmm.ErrSuperseded
 	}
-	if v.alive {
-		return vmm.ErrSuperseded
-	}
-
-	rec := *v.rec
-	rec.Incoming = true
-	return v.replaceRecord(rec)
+	return v.rec.NoteArrival(v.storeRecord)
 }

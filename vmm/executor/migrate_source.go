@@ -14,8 +14,8 @@ import (
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // MigrationStream identifies one stream of a live migration: the guest's memory, or one disk.
@@ -32,11 +32,7 @@ type MigrationStream struct {
 	Disk string
 }
 
-var (
-	// errNotOwner rejects an action on a guest that is migrating, or was handed over.
-	errNotOwner    = errors.New("this host may not run its guest, which belongs to another host")
-	errNoMigration = errors.New("this host can't send guests to other hosts")
-)
+var errNoMigration = errors.New("this host can't send guests to other hosts")
 
 // outgoingMigration is an outgoing migration. The transfer runs in its own goroutine, and finishSend handles
 // the result in the VM's queue.
@@ -116,7 +112,7 @@ func (v *vm) checkSendable(task *logv1.MigrationTask) (migrate.Origin, error) {
 	case v.sending != nil:
 		return nil, fmt.Errorf("the VM is already being sent by another migration (%d)", v.sending.migration)
 	case v.rec.Incoming:
-		return nil, errNotOwner
+		return nil, vmrecord.ErrNotOwner
 	case !canMigrate || v.rec.Shape == "":
 		return nil, errors.New("the VM can't be sent, because its hypervisor or its devices don't support live migration")
 	case v.h.cfg.OpenMigration == nil:
@@ -214,7 +210,7 @@ func (h *Host) sendFlows(ctx context.Context, stream MigrationStream) {
 
 // mayBeAlive reports whether the host is open and the VM may have a process. Any goroutine may call
 // it.
-func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shimclient.Dead(v.paths.Run) }
+func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && v.findTraces().MayHaveProcess() }
 
 // progressReporter returns a function that reports a migration's progress, at most once per
 // progressInterval.
@@ -253,13 +249,8 @@ func (v *vm) recordOffer(ctx context.Context, send *outgoingMigration) error {
 			return err
 		}
 
-		v.rec.Offered = send.migration
-		v.rec.PausedMs = uint32(time.Since(send.pausedAt).Milliseconds())
-		if err := v.rec.writeFile(v.paths.State); err != nil {
-			v.rec.Offered = 0
-			return err
-		}
-		return nil
+		pausedMs := uint32(time.Since(send.pausedAt).Milliseconds())
+		return v.rec.Offer(send.migration, pausedMs, v.storeRecord)
 	})
 }
 
@@ -278,7 +269,7 @@ func (v *vm) finishSend(send *outgoingMigration) {
 		return
 	}
 
-	v.clearOffer()
+	v.withdrawOffer()
 	v.outgoing = vmm.Outgoing{Migration: send.migration, Failed: true, Message: send.err.Error()}
 	v.checkExit()
 	v.sendReport()
@@ -288,17 +279,16 @@ func (v *vm) finishSend(send *outgoingMigration) {
 // is retried every second, while the guest runs on neither host.
 func (v *vm) recordHandover(migration uint64) {
 	v.checkExit()
-	if !v.alive || v.rec.HandedOver != 0 {
-		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not
-		// be handed over any more.
+	if v.alive {
+		v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // the target gets this report, and not the console
+	}
+
+	err := v.rec.HandOver(migration, v.storeRecord)
+	if errors.Is(err, vmrecord.ErrNotOffered) { // the instance has ended, or was handed over already
 		v.sendReport()
 		return
 	}
-
-	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // the target gets this report, and not the console
-	v.rec.HandedOver = migration
-	if err := v.rec.writeFile(v.paths.State); err != nil {
-		v.rec.HandedOver = 0
+	if err != nil {
 		v.h.cfg.Log.Error("failed to record that a guest was handed over; trying again", "vm", v.rec.Instance, "err", err)
 		v.retryHandover(migration)
 		return
@@ -326,14 +316,11 @@ func (v *vm) retryHandover(migration uint64) {
 	time.AfterFunc(time.Second, func() { v.q.push(retry) })
 }
 
-// clearOffer records that the guest has not left.
-func (v *vm) clearOffer() {
-	if v.rec.Offered == 0 {
-		return
+// withdrawOffer records that the guest has not left.
+func (v *vm) withdrawOffer() {
+	if v.rec.WithdrawOffer() {
+		v.saveRecord()
 	}
-	v.rec.Offered = 0
-	v.rec.PausedMs = 0
-	v.saveRecord()
 }
 
 // cancelSend cancels an outgoing migration, and returns nil only if the guest certainly stays here.
@@ -353,14 +340,11 @@ func (v *vm) cancelSend(instance shim.Instance) error {
 		}
 	}
 
-	switch {
-	case v.rec == nil || v.rec.Instance != instance:
-		return nil
-	case v.rec.HandedOver != 0:
-		return fmt.Errorf("the VM was handed over by migration %d", v.rec.HandedOver)
-	case v.rec.Offered != 0 && v.alive:
-		return errors.New("the hypervisor has not reported yet whether the guest has left")
+	if err := v.rec.core().CheckStays(instance, v.alive); err != nil {
+		return err
 	}
-	v.outgoing = vmm.Outgoing{}
+	if v.rec != nil && v.rec.Instance == instance {
+		v.outgoing = vmm.Outgoing{}
+	}
 	return nil
 }

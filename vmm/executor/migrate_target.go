@@ -114,10 +114,8 @@ func (v *vm) takeOver(ctx context.Context, instance shim.Instance, assignment *l
 	}
 	migrationStepHook(v.paths.Run, "unmarked")
 
-	v.rec.Incoming = false
 	v.rec.setBoot(assignment.GetArrivingBoot())
-	if err := v.rec.writeFile(v.paths.State); err != nil {
-		v.rec.Incoming = true
+	if err := v.rec.TakeOver(v.storeRecord); err != nil {
 		return err
 	}
 
@@ -146,9 +144,7 @@ func (v *vm) takeOverDisks(instance shim.Instance, assignment *logv1.Assignment)
 	if err := v.h.volumes.Claim(assignment.GetVolumes()); err != nil {
 		return err
 	}
-	rec := *v.rec
-	rec.Incoming = false
-	return v.replaceRecord(rec)
+	return v.rec.TakeOver(v.storeRecord)
 }
 
 // incomingTimeout limits connecting an incoming stream to the hypervisor.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // pauseGuest executes a Pause, which cancels an outgoing migration.
@@ -26,8 +27,8 @@ func (v *vm) pauseGuest(ctx context.Context, instance shim.Instance) error {
 	if !v.alive { // cancelSend has found that the instance has ended, and has closed its monitor connection
 		return nil
 	}
-	if v.belongsElsewhere() {
-		return errNotOwner
+	if v.rec.BelongsElsewhere() {
+		return vmrecord.ErrNotOwner
 	}
 
 	if err := v.requestPause(ctx); err != nil {
@@ -54,8 +55,8 @@ func (v *vm) resumeGuest(ctx context.Context, instance shim.Instance) error {
 	if err := v.checkInstance(instance); err != nil {
 		return err
 	}
-	if v.belongsElsewhere() {
-		return errNotOwner
+	if err := v.rec.CheckResume(); err != nil {
+		return err
 	}
 
 	// An earlier daemon may have left a restore uncommitted.

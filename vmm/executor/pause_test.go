@@ -20,7 +20,7 @@ func TestPauseSucceedsIfInstanceEndsWhileMigrationIsCanceled(t *testing.T) {
 	send := &outgoingMigration{migration: 9, instance: instance, done: make(chan struct{})}
 	send.cancel = func() {
 		send.err = errors.Join(context.Canceled, shimclient.Sweep(v.paths.Run))
-		awaitDead(t.Context(), nil, v.paths.Run)
+		v.awaitDead(t.Context(), nil)
 		close(send.done)
 	}
 	v.q.push(func() { v.sending = send })

@@ -58,7 +58,7 @@ func (v *vm) loadPod() error {
 // followContainers watches the containers of a pod exactly while its guest runs on this host.
 func (v *vm) followContainers() {
 	isRunning := v.alive && v.ready && !v.paused
-	if v.pod == nil || !isRunning || v.belongsElsewhere() {
+	if v.pod == nil || !isRunning || v.rec.BelongsElsewhere() {
 		v.unfollowContainers()
 		return
 	}
@@ -93,7 +93,7 @@ func (v *vm) unfollowContainers() {
 
 // sendContainerAction executes a StartContainer or a StopContainer in the background, so that a guest can't block the VM's queue.
 func (v *vm) sendContainerAction(action vmm.Action) {
-	if !v.isAliveAs(action.Instance) || v.belongsElsewhere() {
+	if !v.isAliveAs(action.Instance) || v.rec.BelongsElsewhere() {
 		return
 	}
 

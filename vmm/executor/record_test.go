@@ -1,53 +1,39 @@
 package executor
 
 import (
+	"encoding/json"
+	"errors"
+	"reflect"
 	"strings"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-const (
-	none  = logv1.LeaseClass_LEASE_CLASS_NONE
-	long  = logv1.LeaseClass_LEASE_CLASS_LONG
-	short = logv1.LeaseClass_LEASE_CLASS_SHORT
-)
+// The file of 0.1.0 has each key that package vmrecord has taken over.
+func TestRecordKeepsItsKeys(t *testing.T) {
+	const stored = `{"version":1,"instance":{"uid":"1-1","generation":1,"index":7,"attempt":2},"runGeneration":3,"hypervisor":1,
+		"specGeneration":4,"lease":{"lease":3,"ms":15000,"epoch":5,"page":"/a"},"kernel":"k","next":{"lease":1},"pendingMs":6,
+		"incoming":true,"offered":8,"handedOver":9,"pausedMs":10,"from":11,"restoring":12,"restored":13,"restarts":14,
+		"stopGraceMs":15,"secretsDue":true,"resumed":true,"shutdown":true,"stopped":true,"killedAfterMs":16,
+		"exit":{"Code":1,"Reason":"Exited","Message":"m"},"boot":"b","neverRan":true}`
+	var rec record
+	if err := json.Unmarshal([]byte(stored), &rec); err != nil {
+		t.Fatal(err)
+	}
+	written, err := json.Marshal(rec)
+	if err != nil {
+		t.Fatal(err)
+	}
 
-// The recorded lease is never shorter than the one that the shim reports.
-func TestReconcileLeaseFollowsShim(t *testing.T) {
-	page := func(ms uint32) string {
-		l := leases{dir: "/run/x/leases"}
-		return l.pagePath(shim.Host{ID: "1", Generation: 1, Boot: "01234567-89ab-cdef-0123-456789abcdef", Epoch: 3}, ms)
+	var got, want map[string]any
+	if err := errors.Join(json.Unmarshal(written, &got), json.Unmarshal([]byte(stored), &want)); err != nil {
+		t.Fatal(err)
 	}
-	was := leaseBinding{short, 15000, 3, page(15000)}
-	next := leaseBinding{long, 3600000, 3, page(3600000)}
-	for name, c := range map[string]struct {
-		next *leaseBinding
-		page string
-		want leaseBinding
-	}{
-		"without a pending change the lease stays":       {nil, was.Page, was},
-		"a change that the shim lacks stays pending":     {&next, was.Page, was},
-		"a change that the shim has applied is recorded": {&next, next.Page, next},
-		"an unrecorded change is adopted from the shim":  {nil, next.Page, leaseBinding{long, 3600000, 3, next.Page}},
-		"a shim without a page has no lease":             {&next, "", leaseBinding{Lease: none}},
-	} {
-		r := record{Lease: was, Next: c.next}
-		r.reconcileLease(shim.State{Page: c.page, Host: shim.Host{Epoch: 3}})
-		// A Rebind that has not taken effect stays pending.
-		if r.Lease != c.want || (r.Next != nil) != (c.next != nil && c.page != next.Page) {
-			t.Errorf("%s: %+v, %v", name, r.Lease, r.Next)
-		}
-	}
-	if (&leases{}).pagePath(shim.Host{}, 0) != "" {
-		t.Error("no lease has a page")
-	}
-	if pageMs("/x/rubbish") != 0 {
-		t.Error("rubbish has a length")
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("the record is written as %s", written)
 	}
 }
 

@@ -9,11 +9,8 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage"
 )
 
 // removeFiles executes a Remove of an instance that has no process. Its volumes stay.
@@ -59,20 +56,13 @@ func (v *vm) removeFiles(action vmm.Action) error {
 
 // checkRemovable returns why the files of an instance can't be removed now, or nil.
 func (v *vm) checkRemovable(instance shim.Instance) error {
-	v.checkExit()
-	if v.alive || !shimclient.Dead(v.paths.Run) {
-		return errors.New("some of its processes are still running")
+	if err := v.rec.core().CheckRemovable(instance, v.settleProcesses()); err != nil {
+		return err
 	}
 	if !v.activeBuild.waitDone(exitTimeout) {
 		return errors.New("its build has not ended yet")
 	}
-
-	// After the loss of the record and the start file, the index is unknown, and any incarnation may remove the files.
-	hasKnownOwner := v.rec != nil && v.rec.Instance.Index != 0
-	if hasKnownOwner && !sameIncarnation(v.rec.Instance, instance) {
-		return fmt.Errorf("this host has %v", v.rec.Instance)
-	}
-	return storage.CheckDirUnlocked(vfs.OS, v.paths.State)
+	return nil
 }
 
 // removeStateDir removes the VM's directory with its record, and releases its user and its Nix roots. The directory is

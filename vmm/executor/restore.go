@@ -82,10 +82,7 @@ func (v *vm) commitRestore() error {
 		return err
 	}
 
-	rec := *v.rec
-	rec.Restored = rec.Restoring
-	rec.Restoring = 0
-	if err := v.replaceRecord(rec); err != nil {
+	if err := v.rec.CommitRestore(v.storeRecord); err != nil {
 		return err
 	}
 

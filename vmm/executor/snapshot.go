@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // takeSnapshot executes a Snapshot action. An existing snapshot is returned unchanged.
@@ -36,7 +37,7 @@ func (v *vm) takeSnapshot(ctx context.Context, action vmm.Action) (*logv1.Snapsh
 		return nil, err
 	}
 	if v.isMigrating() {
-		return nil, errNotOwner
+		return nil, vmrecord.ErrNotOwner
 	}
 
 	ctx, cancel := v.withCancel(ctx, &v.stopSave)

@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
@@ -33,15 +32,12 @@ import (
 //
 // After an error in the first two steps, the previous record stays. A later error becomes the exit of the new instance.
 func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
-	v.checkExit()
-	if v.alive && v.rec.Instance == action.Instance {
+	traces := v.settleProcesses()
+	if v.isAliveAs(action.Instance) {
 		return nil
 	}
-	if v.alive {
-		return fmt.Errorf("can't start %v: %v is running on this host", action.Instance, v.rec.Instance)
-	}
-	if v.rec != nil && !v.ownsFiles(action) {
-		return fmt.Errorf("can't start %v: the files of %v must be removed first", action.Instance, v.rec.Instance)
+	if err := v.rec.core().CheckUnused(action.Instance, traces); err != nil {
+		return fmt.Errorf("can't start %v: %w", action.Instance, err)
 	}
 
 	if v.wasTemplateStartInterrupted() {
@@ -56,10 +52,6 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	}
 	action.Assignment = v.withSnapshotRunner(built, action.Restore)
 
-	// A process that this host has not started may still write to the disks: see package storage.
-	if err := storage.CheckDirUnlocked(vfs.OS, v.paths.State); err != nil {
-		return fmt.Errorf("can't start %v: %w", action.Instance, err)
-	}
 	if err := v.resolveRestore(); err != nil {
 		return fmt.Errorf("put back the disks from before a restore: %w", err)
 	}
@@ -137,24 +129,12 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 // newRecord returns the record for a start, with the values that follow from the action and from the previous record.
 func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 	assignment := action.Assignment
-	hasNeverRun := v.rec == nil || v.hasNeverRun()
 	rec := &record{
-		Instance:       action.Instance,
-		Name:           assignment.Name,
-		RunGeneration:  assignment.RunGeneration,
-		SpecGeneration: assignment.SpecGeneration,
-		Kernel:         assignment.Kernel,
-		Hypervisor:     assignment.Hypervisor,
-		Lease:          v.leaseFor(action),
-		Volumes:        storage.VolumesOf(assignment),
-		Incoming:       action.Verb == vmm.Receive,
-		Boot:           v.h.bootID,
-		NeverRan:       action.Verb == vmm.Start && hasNeverRun,
-		ReservedMiB:    vmm.PartialReservationMiB(assignment.GetSpec()),
-		startValues:    startValues{StopGraceMs: assignment.GetSpec().StopGraceMs(), Restarts: action.Restarts},
-	}
-	if rec.Incoming {
-		rec.SourceNode = assignment.GetMigration().GetPeerNodeId()
+		Record:      v.rec.core().NextAttempt(action, v.h.leases.dir, v.h.bootID),
+		Name:        assignment.Name,
+		Hypervisor:  assignment.Hypervisor,
+		Volumes:     storage.VolumesOf(assignment),
+		ReservedMiB: vmm.PartialReservationMiB(assignment.GetSpec()),
 	}
 	if restorer, ok := drv.(driver.Restorer); ok {
 		rec.Machine = restorer.MachineName(assignment.Spec)
@@ -167,7 +147,6 @@ func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 	// These values outlast an attempt.
 	var runners *nixRunners
 	if v.rec != nil {
-		rec.Restored = v.rec.Restored
 		rec.User = v.rec.User
 		runners = v.rec.Nix
 	}
@@ -189,7 +168,6 @@ func (v *vm) createDirs() error {
 // beginInstance makes rec the VM's record, and resets the state that belonged to the previous instance.
 func (v *vm) beginInstance(rec *record) {
 	v.rec = rec
-	v.recordLost = false
 	v.killed = false
 	v.postponedStop = nil
 	v.suspension.reset(shim.Suspension{})
@@ -414,7 +392,7 @@ func (v *vm) settleFailedSpawn(err error) error {
 	}
 
 	// Even without a process now, a slow shim can start the instance until its start file is gone.
-	mayRun := !shimclient.Dead(v.paths.Run) || !v.cancelStart()
+	mayRun := v.findTraces().MayHaveProcess() || !v.cancelStart()
 	if mayRun {
 		v.setAlive()
 		v.ensureWatched()

@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,18 +16,10 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
-// recordCause records why a Stop or a Kill ends the live instance. A later daemon then does not apply the restart policy
-// to the exit in a shutdown of the host, does not report a user's stop as a failure, and still reports the end of a grace period.
+// recordCause records why a Stop or a Kill ends the live instance.
 func (v *vm) recordCause(action vmm.Action) {
 	v.checkExit()
-	if !v.isAliveAs(action.Instance) {
-		return
-	}
-
-	v.rec.Shutdown = v.rec.Shutdown || action.Shutdown
-	v.rec.Stopped = v.rec.Stopped || action.StopsVM()
-	v.rec.KilledAfterMs = max(v.rec.KilledAfterMs, action.GraceMs)
-	if action.Shutdown || action.StopsVM() || action.GraceMs > 0 {
+	if v.isAliveAs(action.Instance) && v.rec.NoteCause(action) {
 		v.saveRecord()
 	}
 }
@@ -137,14 +130,12 @@ func (v *vm) killInstance(ctx context.Context, instance shim.Instance) error {
 
 	// A killed shim records no exit, so readExit needs the flag.
 	v.killed = true
-	cause := shimclient.Sweep(v.paths.Run)
+	cause := errors.Join(shimclient.Sweep(v.paths.Run), v.killStrays())
 	if v.waitForExit(exitTimeout) {
 		return nil
 	}
 
-	if cause == nil {
-		cause = errors.New("the kernel has not ended it")
-	}
+	cause = cmp.Or(cause, v.findTraces().StateLock, errors.New("the kernel has not ended it"))
 	return fmt.Errorf("%v has not ended after SIGKILL: %w", instance, cause)
 }
 

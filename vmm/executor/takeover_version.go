@@ -61,7 +61,7 @@ func (v *vm) noteCopiedVersion(assignment *logv1.Assignment, dir string, leftOut
 // forgetCopiedVersionAfterBoot ends the comparison with the original if the previous attempt has booted. For a guest that
 // does not report its boot, any run counts.
 func (v *vm) forgetCopiedVersionAfterBoot() error {
-	if v.rec == nil || v.rec.Nix == nil || v.hasNeverRun() {
+	if v.rec == nil || v.rec.Nix == nil || v.rec.HasNeverRun() {
 		return nil
 	}
 

@@ -27,14 +27,13 @@ type vm struct {
 	q     *queue
 
 	// The newest instance.
-	rec        *record // nil if the VM has no directory
-	recordLost bool    // rec was reconstructed from the run directory
-	alive      bool    // the instance may have a process
-	ready      bool    // the hypervisor has reported a guest that runs or is paused
-	paused     bool
-	diskFull   bool      // paused because the host's disk is full
-	killed     bool      // the executor killed the instance, possibly bypassing its shim
-	startedAt  time.Time // start time for Config.Booted; zero once reported, or if adopted
+	rec       *record // nil if the VM has no directory
+	alive     bool    // the instance may have a process
+	ready     bool    // the hypervisor has reported a guest that runs or is paused
+	paused    bool
+	diskFull  bool      // paused because the host's disk is full
+	killed    bool      // the executor killed the instance, possibly bypassing its shim
+	startedAt time.Time // start time for Config.Booted; zero once reported, or if adopted
 
 	// The connections to the instance: see instance.go.
 	shim        *shimclient.Shim   // nil if not connected
@@ -77,7 +76,8 @@ type vm struct {
 
 	activeBuild *activeBuild // the Build in progress, or nil
 
-	spawning    sync.Mutex // held while a shim is spawned; guards abandonedBy
+	spawning    sync.Mutex // held while a shim is spawned; guards the next two fields
+	wasSpawned  bool       // this daemon has spawned or adopted an instance
 	abandonedBy uint64     // the id of the newest Abandon, or 0
 
 	mu         sync.Mutex         // guards the fields below
@@ -251,13 +251,6 @@ func (v *vm) dispatchAction(ctx context.Context, action vmm.Action) error {
 	return fmt.Errorf("unknown operation %v", action.Verb)
 }
 
-// ownsFiles reports whether the VM's directory belongs to the action's incarnation.
-func (v *vm) ownsFiles(a vmm.Action) bool { return sameIncarnation(v.rec.Instance, a.Instance) }
-
-func sameIncarnation(a, b shim.Instance) bool {
-	return a.UID == b.UID && a.Generation == b.Generation && a.Index == b.Index
-}
-
 // checkInstance rejects an action for another instance, such as a stale action for an earlier
 // attempt.
 func (v *vm) checkInstance(i shim.Instance) error {
@@ -267,12 +260,8 @@ func (v *vm) checkInstance(i shim.Instance) error {
 	return nil
 }
 
-// belongsElsewhere reports whether the guest may not run on this host, because it was not taken over yet or was
-// handed over.
-func (v *vm) belongsElsewhere() bool { return v.rec.Incoming || v.rec.HandedOver != 0 }
-
 // isMigrating reports whether the guest is being sent, or belongs to another host.
-func (v *vm) isMigrating() bool { return v.sending != nil || v.belongsElsewhere() }
+func (v *vm) isMigrating() bool { return v.sending != nil || v.rec.BelongsElsewhere() }
 
 // isGuestRunning reports whether the guest is ready, and neither paused nor suspended.
 func (v *vm) isGuestRunning() bool { return v.ready && !v.paused && !v.suspension.isSuspended() }

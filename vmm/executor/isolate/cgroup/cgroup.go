@@ -590,6 +590,15 @@ func formatLimit(limit uint64) string {
 	return strconv.FormatUint(limit, 10)
 }
 
+// Kill sends SIGKILL to all processes of a VM, and does not wait for their end.
+func (t *Tree) Kill(uid string) error {
+	err := os.WriteFile(filepath.Join(t.vmDir(uid), "cgroup.kill"), []byte("1"), 0)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
 // Remove removes the cgroup of a VM that is not running, if it exists.
 func (t *Tree) Remove(uid string) error { return removeWithChildren(t.vmDir(uid)) }
 

@@ -40,6 +40,7 @@ var profiles = []profile{
 	{"deciding", 2, faultyBuilds},
 
 	{"shims", 3, aboutHosts(failingShims)},
+	{"adoptions", 2, aboutHosts(adoptions)},
 	{"restarts", 2, aboutHosts(restarts)},
 	{"templates", 1, aboutHosts(templates)},
 	{"nixos", 2, aboutHosts(nixosSystems)},

@@ -283,6 +283,19 @@ func failingShims(c *Config) {
 	}
 }
 
+// adoptions has hosts that lose the records and run directories of their VMs, among moves or changes of leases.
+func adoptions(c *Config) {
+	r := chance.Stream(c.Seed, "adoptions")
+	chance.Pick(r, migrationsAmongFaults, migrationsAmongFaults, leaseChanges)(c)
+
+	mix := c.Mix
+	mix.Weights["Crash"] += 4
+	mix.Drill = "" // a restart of a daemon may end a guest
+	mix.RecordFails = chance.Pick(r, 0.03, 0.15)
+	mix.RecordLost = chance.Pick(r, 0, 0.1, 0.3)
+	mix.RunDirLost = chance.Pick(r, 0, 0.2, 0.5)
+}
+
 // restarts has guests that crash and reboot under each policy, while their daemons restart too.
 func restarts(c *Config) {
 	c.useTenants("policy", "policy", "health")

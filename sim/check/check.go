@@ -118,6 +118,9 @@ func (w *env) checkersInOrder() []checker {
 	if !w.skipsCostly {
 		checkers = append(checkers, &plansChecker{}, &deltasChecker{}, &trialsChecker{})
 	}
+	if w.losesRecords() {
+		checkers = slices.DeleteFunc(checkers, expectsIntactRecords)
+	}
 	if w.hasFaultyBuilds() {
 		return slices.DeleteFunc(checkers, expectsAllTasks)
 	}
@@ -132,6 +135,21 @@ func (w *env) hasFaultyBuilds() bool { return w.Rates.DecisionPanics > 0 }
 func expectsAllTasks(c checker) bool {
 	_, isPrompt := c.(*promptChecker)
 	return isPrompt
+}
+
+// losesRecords reports whether the hosts of this world may lose the records or the run directories of their VMs.
+func (w *env) losesRecords() bool {
+	return w.Rates.RecordFails > 0 || w.Rates.RecordLost > 0 || w.Rates.RunDirLost > 0
+}
+
+// expectsIntactRecords reports whether a checker requires that a host remembers why and how each instance has started and
+// ended. A host that has lost those facts restarts the VM.
+func expectsIntactRecords(c checker) bool {
+	switch c.(type) {
+	case *contractChecker, *policyChecker, *undisturbedChecker, *delaysChecker, *graceChecker, *shutdownsChecker:
+		return true
+	}
+	return false
 }
 
 // on subscribes to an event.

@@ -124,7 +124,7 @@ func (w *env) waitsForPort(state *cluster.State, vm *logv1.VM) bool {
 
 	dir, hasDir := host.Dirs.Get(vm.Uid)
 	hasMovedHere := placedAt(vm) == vm.Migration.GetId()
-	hasRun := !hasDir || dir.Ran || hasMovedHere
+	hasRun := !hasDir || !dir.HasNeverRun() || hasMovedHere
 	needsDisks := vm.Placement.HasDisks || vm.Restore != nil || len(w.Newest.MissingDisks(vm)) > 0
 	if hasRun || needsDisks {
 		return true

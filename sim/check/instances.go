@@ -37,7 +37,8 @@ func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
 	// A host counts the attempts on its disk, so a clone of that disk repeats the later numbers of its original.
 	earlier, isRepeated := ck.forks[guest.Instance]
 	isOnClone := earlier.node == guest.Machine.ID && earlier.machine != guest.Machine
-	if isRepeated && !w.Excuses(exemption.OldCloneOfHost, isOnClone) {
+	isForgotten := earlier.machine == guest.Machine && guest.Machine.LostRecords[guest.Instance.UID]
+	if isRepeated && !w.Excuses(exemption.OldCloneOfHost, isOnClone) && !w.Excuses(exemption.LostRecord, isForgotten) {
 		w.FailRun("an instance is forked once", "%s: %s runs a second time", guest.Machine.Name, guest.Instance)
 	}
 	ck.forks[guest.Instance] = fork{guest.Machine, guest.Machine.ID}

@@ -53,7 +53,7 @@ func (ck *kernelsChecker) subscribe(w *env) {
 	w.eachGeneration(func() { ck.working = map[string]bool{} })
 	w.onGap(func(*cluster.State) { ck.working = map[string]bool{} })
 
-	on(w, func(e world.KernelBooted) { ck.booted[bootedKernel{e.Guest.Instance.UID, e.Guest.Dir.Kernel}] = true })
+	on(w, func(e world.KernelBooted) { ck.booted[bootedKernel{e.Guest.Instance.UID, e.Guest.Dir.KernelID}] = true })
 	on(w, func(e world.FetchFailed) {
 		ck.notFetched[bootedKernel{e.Action.Instance.UID, e.Action.Assignment.Kernel}] = true
 	})
@@ -63,7 +63,7 @@ func (ck *kernelsChecker) subscribe(w *env) {
 		}
 	})
 	on(w, func(e world.MemoryLoaded) {
-		if has := e.Guest.Dir.Kernel; has != e.Kernel {
+		if has := e.Guest.Dir.KernelID; has != e.Kernel {
 			w.FailRun(ResumesOwnKernel, "%s: %s has the files of %s, and the memory of %s", e.Guest.Machine.Name, e.Guest.Instance, has, e.Kernel)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // leasesChecker checks that the deadline of a lease page only grows.
@@ -78,7 +79,7 @@ func (ck *leasesChecker) onTimer(w *env, s *world.Shim) {
 
 	placement := w.Newest.VMByUID(guest.Instance.UID).GetPlacement()
 	hasLease := placement != nil && isInstanceOf(guest.Instance, placement) && placement.Lease != logv1.LeaseClass_LEASE_CLASS_NONE
-	if hasLease && world.PageMs(change.Path) > placement.LeaseMs {
+	if hasLease && vmrecord.PageMs(change.Path) > placement.LeaseMs {
 		w.FailRun("a lease is no longer than it is", "%s: %s takes the lease %q, and the state records %d ms",
 			s.Machine.Name, guest.Instance, change.Path, placement.LeaseMs)
 	}
@@ -93,7 +94,7 @@ func (w *env) checkRecordedLease(guest *world.Guest, placement *logv1.Placement)
 	}
 
 	page := s.Logic.State().Page
-	if page == "" || world.PageMs(page) > placement.LeaseMs {
+	if page == "" || vmrecord.PageMs(page) > placement.LeaseMs {
 		w.FailRun("a lease is no longer than it is", "%s: %s runs under the lease %q, and the state records %d ms",
 			guest.Machine.Name, guest.Instance, page, placement.LeaseMs)
 	}

@@ -73,7 +73,7 @@ func startLikeVMOfProject(s *sim.Story) {
 func awaitKernel(s *sim.Story, kernel string) {
 	s.Wait(time.Minute)
 	uid, _ := s.AwaitRunning("a")
-	require(s, "the guest has the kernel "+kernel, s.RunningGuests[uid][0].Dir.Kernel == kernel)
+	require(s, "the guest has the kernel "+kernel, s.RunningGuests[uid][0].Dir.KernelID == kernel)
 }
 
 // A VM restarts four times, and its new kernel fails in another way each time. Then the download fails for a stopped VM.

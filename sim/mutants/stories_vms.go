@@ -118,6 +118,21 @@ func targetDiesLoaded(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
+// losesRecords is a world whose checkers expect lost records.
+var losesRecords = sim.Config{Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, RecordLost: 1e-9}}}
+
+// A source loses its record after the handover. Its next daemon stores a substitute, and crashes too.
+func sourceLosesRecord(s *sim.Story) {
+	from, _ := migrateUntilHandover(s)
+	s.ArmFailpoint(from, "RecordLost")
+	for range 2 {
+		s.Inject(fault.Crash{Node: from.Number(), After: 100 * time.Millisecond})
+		s.Wait(8 * time.Second)
+	}
+	s.Wait(time.Minute)
+	s.AwaitRunning("a")
+}
+
 // A migration is cancelled after the handover.
 func cancelAfterHandover(s *sim.Story) {
 	from, _ := migrateUntilHandover(s)

@@ -120,6 +120,22 @@ var instanceBugs = []Mutant{
 		Caught: []string{handed, twoInstances}, Story: targetDiesLoaded,
 	},
 	{
+		Name: "HandoverUnrecorded", What: "a source reports a hand-over that it has not stored",
+		Caught: []string{handed, twoInstances, keeps}, Harder: inProfile("migrating"),
+	},
+	{
+		Name: "RebindCountsAtOnce", What: "a host reports a new lease before its shim has accepted it",
+		Caught: []string{tooLong, undisturbed, placed, twoInstances}, Harder: inProfile("leases"),
+	},
+	{
+		Name: "StateLockIgnored", What: "an instance without a run directory counts as ended",
+		Caught: []string{twoInstances, placed}, Harder: inProfile("adoptions"),
+	},
+	{
+		Name: "SubstituteTrusted", What: "the stored substitute for a lost record lets a stopped guest resume",
+		Caught: []string{handed, twoInstances}, Story: sourceLosesRecord, Config: losesRecords,
+	},
+	{
 		Name: "HypervisorPausesGuest", What: "cloud-hypervisor pauses the guest for the last pass, and so resumes it when the stream ends",
 		Caught: []string{handed}, Story: cloudHypervisorMigrates,
 	},

@@ -32,7 +32,7 @@ func (d *Daemon) balloonVM(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, "")
 		return
 	}
-	if guest.belongsElsewhere() || guest.Outgoing != nil {
+	if dir.BelongsElsewhere() || guest.Outgoing != nil {
 		d.finishAction(a.Instance.UID, a.ID, "the VM is not here")
 		return
 	}

@@ -50,9 +50,7 @@ func (m *Machine) cloneFilesTo(clone *Machine) {
 
 	m.Dirs.Scan(func(uid string, dir *Dir) bool {
 		copied := *dir
-		copied.Shim = nil
-		copied.Guest = nil
-		copied.zombie = nil
+		copied.loseProcesses()
 		copied.replaced = nil
 		clone.Dirs.Set(uid, &copied)
 		return true

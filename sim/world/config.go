@@ -88,6 +88,9 @@ type Rates struct {
 	KernelFails                                float64 // each step of a start with a new kernel: see kernel.go
 	TemplateFails                              float64 // a start from a template fails
 
+	// The records and the run directories of VMs: see record.go.
+	RecordFails, RecordLost, RunDirLost float64
+
 	// Builds and files.
 	BuildFails, BuildSlow            float64
 	SwitchFails                      float64 // a guest does not activate its new system

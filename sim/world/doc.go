@@ -27,8 +27,8 @@
 // # Failures
 //
 // A [Failpoint] makes a single operation fail, with a probability from [Rates] or at a scripted time.
-// Each file describes how its part can and can't fail: see process.go, hypervisor.go, migrate.go and
-// volumes.go. The unchecked assumptions are in docs/dev/simulation.md.
+// Each file describes how its part can and can't fail: see process.go, hypervisor.go, record.go, migrate.go
+// and volumes.go. The unchecked assumptions are in docs/dev/simulation.md.
 //
 // # Determinism
 //

@@ -47,6 +47,7 @@ var FailpointNames = slices.Concat([]string{
 	"SharedPathWithdrawn", "SharedPathUnmounted",
 	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
+	"RecordFails", "RecordLost", "RunDirLost",
 	"ShimStalls", "FreezeFails", "ThawFails", "SlowFreeze",
 	"AgentLosesRequest", "ContainerFails", "ContainerSick",
 	"DecisionPanics", "SwitchFails", "KernelPanics", "AgentHangs", "KernelNotFetched", "KernelRejected", "KernelNotLoaded",

@@ -10,11 +10,12 @@ import (
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // This file is the adapter that stands in for vmm/executor, and executes each vmm.Action as
-// vmm/action.go specifies. The adapter ends with its daemon. Shims and guests keep running, and the
-// next daemon finds them in its inventory.
+// vmm/action.go specifies. Its decisions about leases, adoption and hand-overs are those of package vmrecord: see record.go.
+// The adapter ends with its daemon. Shims and guests keep running, and the next daemon finds them in its inventory.
 //
 // The adapter may be slow, fail any action, and be killed or paused between any two steps. The adapter
 // never:
@@ -257,8 +258,8 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 	m := d.Machine
 	dir, _ := m.Dirs.Get(a.Instance.UID)
 	switch a.Verb {
-	case vmm.Stop, vmm.Kill, vmm.Pause, vmm.Resume:
-		if err := dir.checkInstance(a); err != "" {
+	case vmm.Stop, vmm.Kill, vmm.Pause, vmm.Resume, vmm.Rebind:
+		if err := m.checkInstance(dir, a); err != "" {
 			d.finishAction(actions.uid, a.ID, err)
 			return
 		}
@@ -276,7 +277,7 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 	case vmm.CancelMigration:
 		d.cancelMigration(a, dir)
 	case vmm.Stop:
-		dir.recordCause(a)
+		m.recordCause(dir, a)
 		d.stopVM(a, dir)
 	case vmm.Pause, vmm.Resume:
 		d.pauseVM(a, dir)
@@ -289,7 +290,7 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 	case vmm.Snapshot:
 		d.takeSnapshot(actions, a, dir)
 	case vmm.Kill:
-		dir.recordCause(a)
+		m.recordCause(dir, a)
 		d.killVM(actions, a, dir)
 	case vmm.Rebind:
 		d.rebindLease(a, dir)
@@ -302,7 +303,7 @@ func (d *Daemon) executeAction(actions *actionQueue, a vmm.Action) {
 
 // stopVM asks a guest to shut down. The action does not wait for its end.
 func (d *Daemon) stopVM(a vmm.Action, dir *Dir) {
-	if dir == nil || !dir.HasProcess() {
+	if !d.Machine.checkExit(dir) {
 		d.finishAction(a.Instance.UID, a.ID, "")
 		return
 	}
@@ -312,8 +313,9 @@ func (d *Daemon) stopVM(a vmm.Action, dir *Dir) {
 	case dir.zombie != nil: // the host has not seen yet that the guest has ended by itself
 		dir.AskedToStop = dir.zombie.Instance
 	case guest == nil:
-	case guest.belongsElsewhere():
+	case dir.BelongsElsewhere():
 		dir.KillProcesses() // the guest must not run, not even to shut down
+	case dir.isCutOff:
 	default:
 		if d.apiHangs(a) {
 			return
@@ -326,9 +328,12 @@ func (d *Daemon) stopVM(a vmm.Action, dir *Dir) {
 // pressPowerButton lets a guest run, so that it can react, and schedules its exit if it does.
 func (g *Guest) pressPowerButton() {
 	dir := g.Dir
-	dir.endSend()
-	if g.Paused {
-		g.Resume()
+	g.Machine.endSend(dir)
+	if g.isStopped() {
+		if dir.MayHaveLeft() {
+			return
+		}
+		g.resumeByMonitor()
 		g.Machine.NotifyChange(dir)
 	}
 
@@ -345,16 +350,16 @@ func (d *Daemon) removeVM(a vmm.Action, dir *Dir) {
 	w := m.w
 	uid := a.Instance.UID
 
+	m.checkExit(dir)
+	refusal := dir.record().CheckRemovable(a.Instance, dir.traces())
 	_, fails := w.DrawFailpoint("RemoveFails", m.Place(), w.Rates.EndFails, 0, 0)
 	switch {
 	case fails:
 		d.finishAction(uid, a.ID, "device or resource busy")
 	case dir == nil:
 		d.finishAction(uid, a.ID, "")
-	case dir.HasProcess():
-		d.finishAction(uid, a.ID, "something of the VM is alive")
-	case !dir.hasIncarnation(a.Instance):
-		d.finishAction(uid, a.ID, "what is here is "+dir.start.Instance.String())
+	case refusal != nil:
+		d.finishAction(uid, a.ID, refusal.Error())
 	case mutant.On("RemoveLies"):
 		d.finishAction(uid, a.ID, "")
 	default:
@@ -378,9 +383,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	}
 
 	if dir == nil {
-		dir = newDir(a.Instance)
-		dir.Incoming = a.Verb == vmm.Receive // the real record has it from the start
-		m.Dirs.Set(uid, dir)
+		dir = newDir(a.Instance) // it exists only once the attempt is recorded
 	}
 
 	dir.shares = a.Assignment.GetSpec().AttachedShares()
@@ -402,12 +405,14 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(uid, a.ID, errNoSystem)
 		return
 	}
+	m.Dirs.Set(uid, dir)
 	dir.forgetAttempt()
 	m.recordAttempt(dir, a)
 
 	// From here on, a failure is the exit of the new attempt.
 	if reason, err := d.acquireResources(dir, a); err != "" {
-		dir.startFailure = &vmm.Exit{Code: 1, Reason: reason, Message: err}
+		dir.Record.Exit = &vmm.Exit{Code: 1, Reason: reason, Message: err}
+		m.saveRecord(dir)
 		d.finishAction(uid, a.ID, err)
 		return
 	}
@@ -420,16 +425,17 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 // checkStart reports whether a start goes ahead. If not, err is its result: "" if the instance is alive already.
 func (d *Daemon) checkStart(a vmm.Action, dir *Dir) (proceeds bool, err string) {
 	m := d.Machine
-	isAlive := dir != nil && dir.HasProcess()
+	isAlive := m.checkExit(dir)
+	refusal := dir.record().CheckUnused(a.Instance, dir.traces())
 	switch {
 	case a.ID < d.queueOf(a.Instance.UID).abandonedBy:
 		return false, "the VM has left this host during its start"
-	case isAlive && dir.start.Instance == a.Instance && dir.Shim != nil:
+	case isAlive && dir.Instance == a.Instance && dir.Shim != nil:
 		return false, ""
-	case isAlive:
-		return false, "something of instance " + dir.start.Instance.String() + " is alive"
-	case dir != nil && !dir.hasIncarnation(a.Instance):
-		return false, "the files of " + dir.start.Instance.String() + " must be removed first"
+	case refusal != nil:
+		return false, refusal.Error()
+	case dir != nil && dir.HasProcess():
+		return false, "the shim can't lock the disks"
 	case m.IsDiskFull() && !m.hasOwnDisk(a.Assignment):
 		return false, "no space left on device"
 	case m.failsWithNewKernel("KernelRejected", a):
@@ -440,41 +446,32 @@ func (d *Daemon) checkStart(a vmm.Action, dir *Dir) (proceeds bool, err string) 
 
 // forgetAttempt clears what the previous attempt has left in the directory.
 func (d *Dir) forgetAttempt() {
-	// Its shim and its lease.
+	// Its shim and its run directory.
 	d.state = nil
 	d.suspension = shim.Suspension{}
 	d.announcedAt = 0
-	d.nextLease = nil
-	d.pendingMs = 0
+	d.hasStartFile = false
+	d.isRunDirLost = false
+	d.isCutOff = false
 
 	// How it has begun.
 	d.TemplateStart = TemplateStart{}
 	d.incomingState = 0
-	d.startFailure = nil
+	d.wasReady = false
 	d.lastBoot = nil
 
 	// How it has ended.
 	d.Exit = nil
 	d.Reason = ""
-	d.shutdown = false
-	d.stopped = false
-	d.killedAfterMs = 0
 	d.SwitchError = ""
-	d.HandedOver = 0
-	d.pausedMs = 0
 }
 
-// recordAttempt writes the record of a new attempt for later daemons, and the request for its shim.
+// recordAttempt prepares the record of a new attempt, and the request for its shim.
 func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	spec := a.Assignment.GetSpec()
-	dir.bootID = m.BootID
-	dir.Lease = leaseOf(a)
-	dir.Incoming = a.Verb == vmm.Receive
-	dir.Restarts = a.Restarts
-	dir.RunGeneration = a.Assignment.GetRunGeneration()
-	dir.SpecGeneration = a.Assignment.GetSpecGeneration()
+	dir.Record = dir.NextAttempt(a, pageDir(a.Host), m.BootID)
+	dir.awaitsGuest = a.Verb == vmm.Receive
 	dir.Policy = spec.GetRestartPolicy()
-	dir.StopGraceMs = spec.StopGraceMs()
 	dir.forks = spec.GetProcess() != nil
 
 	dir.nets = a.Assignment.GetInterfaces()
@@ -491,6 +488,9 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 		Host:     a.Host,
 		Page:     dir.Lease.Page,
 		Argv:     []string{"/bin/vm"},
+	}
+	if dir.awaitsGuest && spec.GetHypervisor() != cloudHypervisor {
+		dir.start.Argv = append(dir.start.Argv, vmrecord.IncomingFlag)
 	}
 	m.setFreezer(dir.start, spec)
 	if err := dir.start.Validate(); err != nil {
@@ -512,8 +512,11 @@ func (d *Daemon) failForMissingDisks(a vmm.Action, dir *Dir) bool {
 	return true
 }
 
-// acquireResources runs the steps of a start that follow the record of the attempt.
+// acquireResources stores the record of an attempt, and runs the steps of a start that follow.
 func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason, err string) {
+	if err := d.Machine.storeOf(dir)(dir.Record); err != nil {
+		return vocab.StartFailed, err.Error()
+	}
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
 		return vocab.PortTaken, err
 	}
@@ -531,15 +534,16 @@ func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason
 	if a.Restore != nil && !a.Restore.Memory { // the guest boots from the restored disks at once
 		dir.commitRestore(d.Machine.w, d.Machine)
 	}
+	_ = dir.writeRecord(dir.Record) // with the restore; this write never fails
 	return "", ""
 }
 
 // checkInstance returns an error text if an action is for another instance than the running one.
-func (d *Dir) checkInstance(a vmm.Action) string {
-	if d == nil || !d.HasProcess() || d.start.Instance == a.Instance {
+func (m *Machine) checkInstance(dir *Dir, a vmm.Action) string {
+	if !m.checkExit(dir) || dir.Instance == a.Instance {
 		return ""
 	}
-	return a.Instance.String() + " is not alive here: " + d.start.Instance.String() + " is"
+	return a.Instance.String() + " is not alive here: " + dir.Instance.String() + " is"
 }
 
 // pauseVM executes Pause or Resume.
@@ -559,23 +563,22 @@ func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
 		return
 	}
 
-	if dir.HandedOver != 0 && mutant.On("HandedOverContinues") {
-		dir.HandedOver = 0
-		guest.resumeHalted()
-		m.NotifyChange(dir)
-		d.finishAction(a.Instance.UID, a.ID, "")
-		return
+	m.endSend(dir)
+	var refusal error
+	if a.Verb == vmm.Resume {
+		refusal = dir.CheckResume()
+	} else if dir.BelongsElsewhere() {
+		refusal = vmrecord.ErrNotOwner
 	}
-	if guest.belongsElsewhere() {
-		d.finishAction(a.Instance.UID, a.ID, "the VM has no right to run here")
+	if refusal != nil {
+		d.finishAction(a.Instance.UID, a.ID, refusal.Error())
 		return
 	}
 
-	dir.endSend()
 	if a.Verb == vmm.Pause {
 		guest.Pause()
 	} else {
-		guest.Resume()
+		guest.resumeByMonitor()
 	}
 
 	m.w.TraceText(m, fmt.Sprintf("VM %s: %v", a.Instance, a.Verb))
@@ -607,7 +610,7 @@ const killTimeout = 8 * time.Second
 // killVM kills a VM, through its shim if that can respond. observeVM finishes the action when no process is left.
 func (d *Daemon) killVM(actions *actionQueue, a vmm.Action, dir *Dir) {
 	w := d.Machine.w
-	if dir == nil || !dir.HasProcess() {
+	if !d.Machine.checkExit(dir) {
 		d.finishAction(actions.uid, a.ID, "")
 		return
 	}
@@ -622,7 +625,7 @@ func (d *Daemon) killVM(actions *actionQueue, a vmm.Action, dir *Dir) {
 		return // for example, the daemon has no file descriptors left
 	}
 
-	shimResponds := dir.Shim != nil && !dir.Shim.Paused && dir.Shim.HasStartedVM()
+	shimResponds := dir.Shim != nil && !dir.isCutOff && !dir.Shim.Paused && dir.Shim.HasStartedVM()
 	if !shimResponds {
 		dir.KillProcesses()
 		return

@@ -17,24 +17,22 @@ import (
 
 // dirKernel is what the record of an attempt has about its kernel.
 type dirKernel struct {
-	// Kernel is the bootspec.KernelID of the files that the attempt has got, or "" if it has no containers.
-	Kernel string
+	// KernelID is the bootspec.KernelID of the files that the attempt has got, or "" if it has no containers.
+	KernelID string
 	// AwaitsAgent is as in vmm.Report.
 	AwaitsAgent bool
 
-	assignedKernel string // Assignment.kernel
-	isNewKernel    bool
-	agentHangs     bool
+	isNewKernel bool
+	agentHangs  bool
 }
 
 func (d *Dir) recordKernel(a vmm.Action) {
 	resumes := a.Verb == vmm.Receive || a.Restore.GetMemory()
 	d.dirKernel = dirKernel{
-		Kernel:         bootspec.KernelIDOf(a.Assignment.GetSpec()),
-		assignedKernel: a.Assignment.GetKernel(),
-		isNewKernel:    a.Assignment.GetHasFallbackKernel(),
+		KernelID:    bootspec.KernelIDOf(a.Assignment.GetSpec()),
+		isNewKernel: a.Assignment.GetHasFallbackKernel(),
 	}
-	d.AwaitsAgent = d.Kernel != "" && !resumes
+	d.AwaitsAgent = d.KernelID != "" && !resumes
 }
 
 // failsWithNewKernel reports whether a failpoint fails an action whose VM has a new kernel.
@@ -67,7 +65,7 @@ func (g *Guest) drawKernelFaults() (panics bool) {
 
 // startKernelAgent lets the agent of a ready guest respond.
 func (g *Guest) startKernelAgent() {
-	if g.Dir.Kernel != "" && !g.Dir.agentHangs {
+	if g.Dir.KernelID != "" && !g.Dir.agentHangs {
 		g.Dir.AwaitsAgent = false
 		Emit(g.Machine.w, KernelBooted{g})
 	}

@@ -62,6 +62,8 @@ type Machine struct {
 	Pages  map[string]*shim.Page // by path; in memory
 
 	Templates map[string]*Template // by name
+	// LostRecords has the uids of the VMs of which the machine has ever lost a record.
+	LostRecords map[string]bool
 
 	directories         []string // that VMs share, outside of the shared paths
 	withdrawsSharedPath bool     // see drawSharedPaths
@@ -120,6 +122,7 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 		vmFiles:           newVMFiles(),
 		Pages:             map[string]*shim.Page{},
 		Templates:         map[string]*Template{},
+		LostRecords:       map[string]bool{},
 		MaxClusterVersion: cluster.MaxClusterVersion,
 	}
 
@@ -220,9 +223,7 @@ func (m *Machine) loseVMProcesses() {
 			dir.Guest.flushDisks()
 		}
 		m.undoRestore(dir)
-		dir.Shim = nil
-		dir.Guest = nil
-		dir.zombie = nil
+		dir.loseProcesses()
 		return true
 	})
 

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // This file simulates live migration: see vmm.Send and vmm.Receive. The data passes through both
@@ -28,8 +29,8 @@ import (
 //     guest.
 //   - Either daemon is paused or crashes, also just before it records a step.
 //
-// Memory is never lost or changed. A guest never runs on the target before the takeover, or on the
-// source after the recorded handover.
+// Memory is never lost or changed. A hypervisor resumes any stopped guest on request, so only the record keeps a guest from
+// running on the target before the takeover, or on the source after the handover.
 //
 // cloud-hypervisor differs from QEMU in these ways:
 //   - It copies no disks, and doesn't flush them. The daemon syncs them after the last piece.
@@ -68,8 +69,20 @@ const noDisks = -1
 // template. It may still be suspended: see Executes.
 func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate }
 
-// belongsElsewhere reports whether a guest has been handed over, or has not been taken over yet.
-func (g *Guest) belongsElsewhere() bool { return g.Dir.HandedOver != 0 || g.Incoming != 0 }
+// isStopped reports whether the hypervisor has the memory of a guest, and waits for a request to resume it.
+func (g *Guest) isStopped() bool { return g.Paused || g.hasLeft || g.Incoming == vmm.Loaded }
+
+// resumeByMonitor continues a stopped guest, whichever host it belongs to.
+func (g *Guest) resumeByMonitor() {
+	if g.Incoming == vmm.Loaded {
+		g.arrive()
+	}
+	if g.hasLeft {
+		g.hasLeft = false
+		g.resumeHalted()
+	}
+	g.Resume()
+}
 
 // haltForMigration stops a guest until resumeHalted.
 func (g *Guest) haltForMigration() {
@@ -338,6 +351,11 @@ func (g *Guest) sendMemoryPiece(stream *Transfer, receiver *Guest) {
 
 	stream.left--
 	if stream.left <= 0 {
+		pausedMs := uint32(time.Duration(g.Machine.w.Now - g.haltedAt).Milliseconds())
+		if err := g.Dir.Offer(stream.id, pausedMs, g.Machine.storeOf(g.Dir)); err != nil {
+			g.failStream(stream, receiver, err.Error())
+			return
+		}
 		g.completeTransfer(stream, receiver)
 		return
 	}
@@ -387,6 +405,7 @@ func (g *Guest) completeTransfer(stream *Transfer, receiver *Guest) {
 
 	if _, breaks := w.DrawFailpoint("LastPieceLost", m.Place(), w.Rates.StreamEnds, 0, 0); breaks {
 		stream.failed = "the stream broke at its end"
+		m.withdrawOffer(g.Dir)
 		g.resumeHalted()
 		m.NotifyChange(g.Dir)
 		return
@@ -406,7 +425,7 @@ func (g *Guest) copyMemoryOf(source *Guest) {
 	g.Greedy = source.Greedy
 	g.Boot = source.Boot
 	g.loadContainers(source.Containers)
-	Emit(g.Machine.w, MemoryLoaded{g, source.Dir.Kernel})
+	Emit(g.Machine.w, MemoryLoaded{g, source.Dir.KernelID})
 }
 
 // finishSend makes the source's adapter record the handover.
@@ -429,8 +448,7 @@ func (g *Guest) finishSend(stream *Transfer) {
 	if m.crashesAt(crashpoint.HandOver.Before) {
 		return
 	}
-	g.handOver(stream)
-	if m.crashesAt(crashpoint.HandOver.After) {
+	if !g.handOver(stream) || m.crashesAt(crashpoint.HandOver.After) {
 		return
 	}
 	g.reportHandover(stream, m.w.Now+int64(sessionCloseWait))
@@ -464,60 +482,83 @@ func (g *Guest) awaitSync(stream *Transfer) {
 
 	stream.complete = false
 	stream.failed = "the disks were not synced in time"
+	m.withdrawOffer(g.Dir)
 	g.resumeHalted()
 	m.NotifyChange(g.Dir)
 }
 
-func (g *Guest) handOver(stream *Transfer) {
-	g.flushDisks()
-	g.Outgoing = nil
-	g.Dir.pausedMs = uint32(time.Duration(g.Machine.w.Now - g.haltedAt).Milliseconds())
-	g.Machine.recordHandover(g.Dir, g.Mounts, stream.id)
+// handOver records that the guest has left, and reports whether that has succeeded. If not, finishSend is repeated.
+func (g *Guest) handOver(stream *Transfer) bool {
+	m := g.Machine
+	if err := g.Dir.HandOver(stream.id, m.storeOf(g.Dir)); err != nil {
+		m.w.RunLater(int64(time.Second), func() { g.finishSend(stream) })
+		return false
+	}
 
-	Emit(g.Machine.w, GuestHandedOver{g})
-	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, stream.id))
-	Emit(g.Machine.w, RootsChanged{g.Machine})
+	g.leave()
+	m.emitHandover(g.Mounts, stream.id)
+	Emit(m.w, GuestHandedOver{g})
+	m.w.TraceText(m, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, stream.id))
+	Emit(m.w, RootsChanged{m})
 
 	if g.RunsUnderCloudHypervisor() && !stream.daemonPauses {
 		g.resumeHalted()
 	}
+	return true
+}
+
+// leave ends the transfer of a guest that the target has completely.
+func (g *Guest) leave() {
+	g.flushDisks()
+	g.hasLeft = true
+	g.Outgoing = nil
+}
+
+// withdrawOffer records that the guest of a directory has not left.
+func (m *Machine) withdrawOffer(dir *Dir) {
+	if dir.WithdrawOffer() {
+		m.saveRecord(dir)
+	}
 }
 
 // endSend cancels an outgoing migration, if any, and resumes the guest.
-func (d *Dir) endSend() {
-	g := d.Guest
+func (m *Machine) endSend(dir *Dir) {
+	g := dir.Guest
 	if g == nil || g.Outgoing == nil {
 		return
 	}
 
 	stream := g.Outgoing
 	g.Outgoing = nil
-	if receiver := stream.findReceiver(d.UID); receiver != nil && receiver.transfer == stream {
-		receiver.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
+	m.withdrawOffer(dir)
+	if receiver := stream.findReceiver(dir.UID); receiver != nil && receiver.transfer == stream {
+		receiver.exitIn(chance.Uniform(m.Rand, time.Millisecond, 50*time.Millisecond))
 	}
 	g.releaseHalted(stream)
 }
 
 func (d *Daemon) cancelMigration(a vmm.Action, dir *Dir) {
-	switch {
-	case dir != nil && dir.HandedOver != 0:
-		d.finishAction(a.Instance.UID, a.ID, "the VM was handed over")
-		return
-	case dir != nil && dir.Guest != nil && dir.Guest.Outgoing != nil:
+	m := d.Machine
+	if dir != nil && dir.Guest != nil && dir.Guest.Outgoing != nil {
 		if d.apiHangs(a) {
 			return
 		}
-		dir.endSend()
-		d.Machine.NotifyChange(dir)
+		m.endSend(dir)
+		m.NotifyChange(dir)
 	}
-	d.finishAction(a.Instance.UID, a.ID, d.Machine.maybeLoseReply())
+
+	if err := dir.record().CheckStays(a.Instance, m.checkExit(dir)); err != nil {
+		d.finishAction(a.Instance.UID, a.ID, err.Error())
+		return
+	}
+	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
 }
 
 // takeOverVM records the takeover of a loaded guest, and then resumes it.
 func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
 	uid := a.Instance.UID
-	hasOnlyVolumes := dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess()
+	hasOnlyVolumes := dir != nil && dir.Instance == a.Instance && !m.checkExit(dir)
 	if hasOnlyVolumes {
 		d.finishAction(uid, a.ID, d.takeOverVolumes(a, dir))
 		return
@@ -528,7 +569,7 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	case guest == nil:
 		d.finishAction(uid, a.ID, "the VM is not there")
 		return
-	case guest.Incoming == 0: // it has been taken over already
+	case !dir.Incoming: // it has been taken over already
 		d.finishAction(uid, a.ID, "")
 		return
 	case guest.Incoming != vmm.Loaded:
@@ -548,8 +589,12 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 		return
 	}
 
+	if err := dir.TakeOver(m.storeOf(dir)); err != nil {
+		d.finishAction(uid, a.ID, err.Error())
+		return
+	}
 	guest.recordedBoot = cmp.Or(a.Assignment.GetArrivingBoot(), guest.recordedBoot)
-	guest.recordTakeover()
+	guest.arrive()
 	if m.crashesAt(crashpoint.InTakeOver) {
 		return
 	}
@@ -565,19 +610,20 @@ func (d *Daemon) takeOverVolumes(a vmm.Action, dir *Dir) string {
 		return err
 	}
 
-	dir.Incoming = false
+	if err := dir.TakeOver(d.Machine.storeOf(dir)); err != nil {
+		return err.Error()
+	}
 	d.Machine.NotifyChange(dir)
 	return d.Machine.maybeLoseReply()
 }
 
-// recordTakeover makes a loaded guest this host's own, and leaves it paused.
-func (g *Guest) recordTakeover() {
+// arrive makes a loaded guest this host's own, and leaves it paused.
+func (g *Guest) arrive() {
 	w := g.Machine.w
 	g.Incoming = 0
 	g.Ready = true
 	g.Paused = true
 	g.pausedAt = w.Now
-	g.Dir.Incoming = false
 	g.ReadyAt = g.Machine.BootTime()
 	w.addRunning(g)
 
@@ -591,18 +637,30 @@ func (g *Guest) recordTakeover() {
 }
 
 // adoptMigration completes or cancels the outgoing migration of a crashed daemon.
-func (d *Dir) adoptMigration() {
-	g := d.Guest
-	if g == nil || g.Outgoing == nil || g.Dying {
+func (d *Daemon) adoptMigration(dir *Dir) {
+	m := d.Machine
+	g := dir.Guest
+	if g == nil || g.Dying || dir.isCutOff {
 		return
 	}
 
 	stream := g.Outgoing
-	if stream.complete && stream.failed == "" && !g.RunsUnderCloudHypervisor() {
-		g.handOver(stream)
-		return
+	hasMigrated := stream != nil && stream.complete && stream.failed == "" && !g.RunsUnderCloudHypervisor()
+	const isSending = false
+	outcome := dir.ResolveOffer(hasMigrated, isSending)
+	if outcome == vmrecord.Stayed {
+		m.withdrawOffer(dir)
 	}
-	d.endSend()
+
+	switch {
+	case outcome == vmrecord.Left:
+		stream.daemonPID = d.PID
+		g.handOver(stream)
+	case hasMigrated: // the record of the offer is lost
+		g.leave()
+	default:
+		m.endSend(dir)
+	}
 }
 
 // adoptIncoming hides the progress of an incoming migration from a new daemon, until the hypervisor has answered.
@@ -616,6 +674,9 @@ func (d *Daemon) adoptIncoming(dir *Dir) {
 	delay, _ := m.w.DrawFailpoint("ApiHangs", m.Place(), m.w.Rates.APIHangs, time.Second, 5*time.Second)
 	d.RunLater(int64(delay), func() {
 		dir.isUnexamined = false
+		if g := dir.Guest; dir.Incoming && g != nil && g.MayRunCode() && !g.Paused { // the record of its takeover is lost
+			dir.KillProcesses()
+		}
 		m.NotifyChange(dir)
 	})
 }

@@ -56,7 +56,7 @@ func (m *Machine) transferFails() bool {
 // pullVolumes copies the arriving volumes of an offline move from its source. A failure leaves the earlier ones in place.
 func (d *Daemon) pullVolumes(a vmm.Action) string {
 	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
-	if !ok || !dir.hasIncarnation(a.Instance) {
+	if !ok || !dir.BelongsTo(a.Instance) {
 		return "the directory is gone"
 	}
 	if dir.Incoming {
@@ -72,7 +72,9 @@ func (d *Daemon) pullVolumes(a vmm.Action) string {
 		}
 	}
 
-	dir.Incoming = true
+	if err := dir.NoteArrival(d.Machine.storeOf(dir)); err != nil {
+		return err.Error()
+	}
 	d.observeVM(dir)
 	return ""
 }
@@ -123,8 +125,9 @@ func (d *Daemon) handOverVolumes(a vmm.Action) string {
 	m := d.Machine
 	d.ensureBuildDir(a)
 	dir, _ := m.Dirs.Get(a.Instance.UID)
-	if dir.HasProcess() || !dir.hasIncarnation(a.Instance) {
-		return "the VM is not stopped for the move"
+	m.checkExit(dir)
+	if err := dir.CheckUnused(a.Instance, dir.traces()); err != nil {
+		return err.Error()
 	}
 
 	for _, config := range a.Assignment.Volumes {
@@ -143,14 +146,16 @@ func (d *Daemon) handOverVolumes(a vmm.Action) string {
 		return err
 	}
 
-	m.recordHandover(dir, a.Assignment.Volumes, a.Assignment.Migration.Id)
+	if err := dir.HandOverDisks(a.Assignment.Migration.Id, m.storeOf(dir)); err != nil {
+		return err.Error()
+	}
+	m.emitHandover(a.Assignment.Volumes, a.Assignment.Migration.Id)
 	m.NotifyChange(dir)
 	return m.maybeLoseReply()
 }
 
-// recordHandover records durably that a VM has left with its volumes.
-func (m *Machine) recordHandover(dir *Dir, volumes []*logv1.VolumeConfig, migration uint64) {
-	dir.HandedOver = migration
+// emitHandover tells the checkers that a VM has left with its volumes.
+func (m *Machine) emitHandover(volumes []*logv1.VolumeConfig, migration uint64) {
 	for _, config := range volumes {
 		if file := m.Volumes[config.Volume.Uid]; file != nil && file.Blocks == nil {
 			Emit(m.w, VolumeHandedOver{m, file, migration})

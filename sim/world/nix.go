@@ -183,7 +183,7 @@ func (d *Daemon) ensureBuildDir(a vmm.Action) {
 	}
 
 	dir := newDir(a.Instance)
-	dir.start.Instance.Attempt = 0
+	d.Machine.saveRecord(dir)
 	d.Machine.Dirs.Set(dir.UID, dir)
 	d.Machine.NotifyChange(dir)
 }
@@ -200,7 +200,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	}
 
 	dir, ok := m.Dirs.Get(a.Instance.UID)
-	if !ok || !dir.hasIncarnation(a.Instance) {
+	if !ok || !dir.BelongsTo(a.Instance) {
 		d.endBuild(a.Instance.UID, "the directory is gone")
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // sendObservation passes an observation to the node after a short delay. Observations keep their order.
@@ -33,7 +34,8 @@ func (d *Daemon) reportDone(a vmm.Action, err string) {
 
 	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
 	isChosen := a.ID%2 == 0 || a.Verb == vmm.Snapshot
-	includesState := ok && (isChosen || dir.startFailure != nil)
+	hasFailedStart := err != "" && (a.Verb == vmm.Start || a.Verb == vmm.Receive)
+	includesState := ok && (isChosen || hasFailedStart)
 	if includesState && !d.betweenBoots(dir) {
 		observed.Reports = []vmm.Report{d.Machine.buildReport(dir)}
 	}
@@ -64,7 +66,7 @@ func (d *Daemon) observeVM(dir *Dir) {
 	d.sendObservation(core.Observed{Reports: []vmm.Report{d.Machine.buildReport(dir)}})
 
 	isKilling := actions != nil && actions.killing
-	if isKilling && !dir.HasProcess() {
+	if isKilling && !d.Machine.checkExit(dir) {
 		d.finishAction(actions.uid, actions.queue[0].ID, "")
 	}
 }
@@ -79,7 +81,8 @@ func (d *Daemon) sendInventory() {
 	inventory.Network = d.network
 
 	m.Dirs.Scan(func(_ string, dir *Dir) bool {
-		dir.adoptVM()
+		m.adoptRecord(dir)
+		d.adoptMigration(dir)
 		d.adoptTemplateStart(dir)
 		d.adoptIncoming(dir)
 		inventory.Reports = append(inventory.Reports, m.buildReport(dir))
@@ -95,65 +98,41 @@ func (d *Daemon) sendInventory() {
 	d.scheduleAt(d.ObservedAt, queued{kind: evObserved, ref: inventory})
 }
 
-// adoptVM recovers the migration and lease of a VM that an earlier daemon started. A request of that
-// daemon may still be on its way to the shim.
-func (d *Dir) adoptVM() {
-	d.adoptMigration()
-
-	s := d.Shim
-	if s == nil || s.Paused {
-		return
-	}
-	if s.HasStartedVM() || s.Logic.Phase == shim.Sweeping {
-		d.resolveLease(s.Logic.State())
-	}
-}
-
 // buildReport returns the state of a VM as a real adapter could observe it.
 func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	// The directory may have been removed, and even created again, since its change.
 	current, exists := m.Dirs.Get(dir.UID)
-	if exists {
-		dir = current
-	}
-
-	report := vmm.Report{
-		Instance:    shim.Instance{UID: dir.UID},
-		Restored:    dir.Restored,
-		StopGraceMs: dir.StopGraceMs,
-		Shutdown:    dir.shutdown,
-		Restarts:    dir.Restarts,
-		SwitchError: dir.SwitchError,
-
-		Stopped:       dir.stopped,
-		KilledAfterMs: dir.killedAfterMs,
-	}
-	if dir.start != nil {
-		report.Instance = dir.start.Instance
-		report.RunGeneration = dir.RunGeneration
-		report.SpecGeneration = dir.SpecGeneration
-		report.Kernel = dir.assignedKernel
-		report.AwaitsAgent = dir.AwaitsAgent
-	}
 	if !exists {
-		report.Liveness = vmm.Absent
-		return report
+		return vmm.Report{Instance: dir.Instance, Liveness: vmm.Absent}
 	}
+	dir = current
 
-	report.Arriving = dir.Incoming
-	report.HandedOver = dir.HandedOver
-	report.PausedMs = dir.pausedMs
-	if dir.HasProcess() {
-		m.describeAlive(dir, &report)
+	var report vmm.Report
+	if m.checkExit(dir) {
+		report = m.reportAlive(dir)
 	} else {
-		m.describeDown(dir, &report)
+		report = dir.ReportDown()
+		report.Boot = dir.lastBoot
 	}
+	report.SwitchError = dir.SwitchError
+	report.AwaitsAgent = dir.AwaitsAgent
 	return report
 }
 
-// describeAlive completes the report of a VM that has a process.
-func (m *Machine) describeAlive(dir *Dir, report *vmm.Report) {
-	report.Liveness = vmm.Alive
+// reportAlive returns the report of a VM that may have a process.
+func (m *Machine) reportAlive(dir *Dir) vmm.Report {
+	var report vmm.Report
+	switch {
+	case dir.isCutOff || (dir.Incoming && dir.isUnexamined):
+		report = dir.ReportAlive(vmrecord.Guest{})
+	case dir.Guest == nil:
+		report = dir.ReportAlive(vmrecord.Guest{Incoming: dir.incomingState})
+	default:
+		report = dir.ReportAlive(dir.Guest.monitorState())
+		dir.Guest.describe(&report)
+	}
+	dir.wasReady = dir.wasReady || report.Ready
+
 	report.Hypervisor = dir.spec.GetHypervisor()
 	report.Pod = m.reportPod(dir)
 	report.Suspension = dir.suspension
@@ -161,38 +140,26 @@ func (m *Machine) describeAlive(dir *Dir, report *vmm.Report) {
 		report.BootMiB = dir.bootMiB
 		report.MemoryMiB = dir.memoryMiB
 	}
+	return report
+}
 
-	switch {
-	case dir.Incoming && dir.isUnexamined:
-		report.Incoming = vmm.Opening
-	case dir.Guest != nil:
-		dir.Guest.describe(report)
-	case dir.Incoming:
-		report.Incoming = max(dir.incomingState, vmm.Opening)
-	}
-
-	// During a Rebind, either lease may be in effect.
-	lease := dir.LooserLease()
-	report.Lease = lease.Class
-	report.LeaseMs = lease.Ms
-	report.Epoch = lease.epoch
-	report.PendingLeaseMs = dir.pendingMs
-	if lease != dir.Lease {
-		report.PendingLeaseMs = max(dir.pendingMs, dir.Lease.Ms)
+// monitorState returns the state that the hypervisor reports. It can't tell why a guest is stopped.
+func (g *Guest) monitorState() vmrecord.Guest {
+	return vmrecord.Guest{
+		Ready:    (g.Ready || g.Incoming == vmm.Loaded) && !g.Dying,
+		Paused:   g.isStopped(),
+		DiskFull: g.DiskFull,
+		Incoming: g.Incoming,
 	}
 }
 
 // describe adds the state of a guest to the report of its VM.
 func (g *Guest) describe(report *vmm.Report) {
-	report.Ready = g.Ready && !g.Dying && !g.belongsElsewhere()
-	report.Paused = report.Ready && g.Paused
-	report.DiskFull = report.Paused && g.DiskFull
 	report.FromTemplate = report.Ready && g.FromTemplate
 	report.Boot = g.recordedBoot
 	report.Switching = g.Switching
 	report.SustainedMiB = g.sustainedMiB
 
-	report.Incoming = g.Incoming
 	if stream := g.Outgoing; stream != nil {
 		report.Outgoing = vmm.Outgoing{
 			Migration:          stream.id,
@@ -205,25 +172,11 @@ func (g *Guest) describe(report *vmm.Report) {
 	}
 }
 
-// describeDown completes the report of a VM that has no process.
-func (m *Machine) describeDown(dir *Dir, report *vmm.Report) {
-	report.Liveness = vmm.Down
-	report.NeverRun = !dir.Ran
-	report.Boot = dir.lastBoot
-	report.Exit = m.explainExit(dir)
-
-	// The VM has ended in this boot, so a later reboot is not the cause.
-	if dir.bootID == m.BootID {
-		dir.bootID = ""
-	}
-}
-
-// explainExit returns why a VM has ended, or nil if its host can't tell. It records a lapse in the directory.
-func (m *Machine) explainExit(dir *Dir) *vmm.Exit {
-	hasRebooted := dir.bootID != "" && dir.bootID != m.BootID
+// readExit returns why an instance has ended, or nil if its run directory does not show that.
+func (m *Machine) readExit(dir *Dir) *vmm.Exit {
 	switch {
-	case dir.startFailure != nil:
-		return dir.startFailure
+	case dir.isRunDirLost:
+		return nil
 	case dir.Exit != nil:
 		exit := ExitReport(*dir.Exit)
 		if dir.Reason != "" {
@@ -236,14 +189,7 @@ func (m *Machine) explainExit(dir *Dir) *vmm.Exit {
 			Reason:  vocab.Interrupted,
 			Message: "the daemon ended while it was started from its template",
 		}
-	case hasRebooted:
-		return &vmm.Exit{
-			Code:    killedCode,
-			Reason:  vocab.HostRestarted,
-			Message: "the host was restarted, or lost power, while it ran",
-		}
-	case dir.Reason == vocab.Lapsed || m.hasLapsed(dir):
-		dir.Reason = vocab.Lapsed // the real record keeps the exit, also after the page is deleted
+	case m.hasLapsed(dir):
 		return &vmm.Exit{
 			Code:    killedCode,
 			Reason:  vocab.Lapsed,

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
 // This file simulates the processes of a machine: shims and guests. Checkers check this process table,
@@ -43,21 +44,7 @@ type Dir struct {
 	// EndedAt is when that was written, by the clock of the machine.
 	EndedAt  int64
 	lastBoot *logv1.BootReport // of the guest that has ended
-	// startFailure is the exit of an attempt that failed before it had a shim.
-	startFailure *vmm.Exit
-
-	// From instance.json: the current lease, and a requested one. Only the shim can report which is in
-	// effect.
-	Lease          Lease
-	nextLease      *Lease
-	pendingMs      uint32 // see vmm.Report.PendingLeaseMs
-	RunGeneration  uint32 // run generation of the Start action
-	SpecGeneration uint32 // spec generation of that action, or of the newest Switch
-	Restarts       uint32 // as vmm.Report.Restarts
-	StopGraceMs    uint32 // grace period of that action
-	shutdown       bool   // see vmm.Report.Shutdown
-	stopped        bool   // see vmm.Report.Stopped
-	killedAfterMs  uint32 // see vmm.Report.KilledAfterMs
+	dirRecord
 
 	Nix          vmm.Runners
 	isBuildWiped bool   // a fault has deleted the store since the last build
@@ -70,13 +57,9 @@ type Dir struct {
 	// devices are those of the newest start.
 	devices []*logv1.Device
 
-	// From instance.json: whether Receive started the instance, and the migration that it was handed
-	// over to.
-	Incoming      bool
+	awaitsGuest   bool         // the newest start was a Receive
 	incomingState vmm.Incoming // the progress of the incoming migration
 	isUnexamined  bool         // a new daemon has not asked the hypervisor for that progress yet
-	HandedOver    uint64
-	pausedMs      uint32 // before that hand-over
 
 	// mounts are the volumes that are open while the VM has a process.
 	mounts []*logv1.VolumeConfig
@@ -98,8 +81,6 @@ type Dir struct {
 	AskedToStop   shim.Instance           // the instance that was asked to shut down
 	Policy        blixardv1.RestartPolicy // of the spec in its Start action
 	Unhealthy     bool                    // the newest guest was made unhealthy
-	Ran           bool                    // a guest has run here
-	bootID        string                  // of the machine, when it was started last; empty once its end was noticed
 	TemplateStart TemplateStart
 	shares        []*blixardv1.Share // host directories of the newest start
 	Reason        vocab.VMReason     // why the newest guest exited, if the host can detect it
@@ -107,23 +88,17 @@ type Dir struct {
 
 // dirRestore is the state of a VM's restore from a snapshot.
 type dirRestore struct {
-	// Restoring is the log index of an uncommitted restore, and Restored that of the last committed one.
-	Restoring, Restored uint64
-	replaced            []replacedFile // by Restoring
-	restoredFrom        *Snapshot
-	FromSnapshot        *Snapshot // the snapshot whose memory the newest attempt loads
-	loader              uint64    // the daemon that loads it
-	keepPaused          bool
+	replaced     []replacedFile // by Restoring
+	restoredFrom *Snapshot
+	FromSnapshot *Snapshot // the snapshot whose memory the newest attempt loads
+	loader       uint64    // the daemon that loads it
+	keepPaused   bool
 }
 
 func newDir(i shim.Instance) *Dir {
-	return &Dir{UID: i.UID, start: &shim.Start{Instance: i}}
-}
-
-// hasIncarnation reports whether the directory belongs to an instance's incarnation.
-func (d *Dir) hasIncarnation(i shim.Instance) bool {
-	at := d.start.Instance
-	return at.Generation == i.Generation && at.Index == i.Index
+	dir := &Dir{UID: i.UID, start: &shim.Start{}}
+	dir.Record = vmrecord.Unstarted(i)
+	return dir
 }
 
 // HasProcess reports whether a shim, a guest or a zombie of the VM exists.
@@ -217,6 +192,7 @@ type Guest struct {
 	MigratedIn bool      // it was started by Receive
 	Halted     bool      // stopped for the last piece of a migration
 	haltedAt   int64
+	hasLeft    bool // the target of that migration may run it
 	Outgoing   *Transfer
 }
 
@@ -247,6 +223,8 @@ func (m *Machine) spawnShim(dir *Dir, daemonPID, actionID uint64) {
 		panic("sim: spawn in a directory whose lock is held")
 	}
 
+	dir.isAlive = true
+	dir.hasStartFile = true
 	dir.SpawnedAt = m.BootTime()
 	dir.Shim = &Shim{
 		Dir:       dir,
@@ -447,7 +425,7 @@ func (s *Shim) readPage(path string) shim.Input {
 	in := shim.Input{Kind: shim.Paged, Path: path}
 	if s.Logic.Phase == shim.Suspended {
 		dir, _ := s.Machine.Dirs.Get(s.Dir.UID)
-		in.DirGone = dir != s.Dir
+		in.DirGone = dir != s.Dir || dir.isRunDirLost
 	}
 
 	page := s.Machine.Pages[path]
@@ -523,11 +501,12 @@ func (s *Shim) forkGuest() {
 	guest := m.addGuest(s.Dir)
 	guest.expectBootReport()
 	guest.startAgent()
+	guest.drawRunDirLoss()
 
 	switch {
 	case s.Dir.TemplateStart.loading != nil:
 		guest.startBootLoad()
-	case s.Dir.Incoming:
+	case s.Dir.awaitsGuest:
 		w.TraceText(m, fmt.Sprintf("VM %s waits for its guest", guest.Instance))
 		guest.MigratedIn = true
 		Emit(w, RootsChanged{m})
@@ -558,7 +537,6 @@ func (m *Machine) addGuest(dir *Dir) *Guest {
 
 	dir.Guest = guest
 	dir.Unhealthy = false
-	dir.Ran = true
 	m.Guests = append(m.Guests, guest)
 	return guest
 }
@@ -776,6 +754,9 @@ func (g *Guest) reapProcess() {
 	dir.zombie = nil
 	if len(dir.mounts) > 0 && g.Machine.Daemon != nil { // its volumes can now be grown or removed
 		g.Machine.Daemon.ScheduleReconcile(chance.Uniform(g.Machine.Rand, time.Millisecond, 5*time.Second))
+	}
+	if dir.Shim != nil && dir.isRunDirLost { // the shim can't record the exit
+		dir.Shim.Kill()
 	}
 	if s := dir.Shim; s != nil {
 		s.Logic.Status = g.status

@@ -54,6 +54,7 @@ func (m *Machine) skipFinishedRestore(a *vmm.Action, dir *Dir) {
 	}
 	if slices.ContainsFunc(a.Assignment.Volumes, isReverted) {
 		dir.Restored = a.Restore.Index
+		m.saveRecord(dir)
 		a.Restore = nil
 	}
 }
@@ -209,8 +210,7 @@ func (d *Dir) commitRestore(w *World, m *Machine) {
 		}
 	}
 
-	d.Restored = d.Restoring
-	d.Restoring = 0
+	_ = d.CommitRestore(d.writeRecord) // this write never fails
 	d.replaced = nil
 }
 

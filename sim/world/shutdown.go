@@ -56,18 +56,18 @@ func (m *Machine) HasShutDown() bool {
 	return m.ShuttingDown && daemonResponds && m.Daemon.Node.Status().Shutdown.Done
 }
 
-// recordCause records why a Stop or a Kill ends the live instance, as the executor does.
-func (d *Dir) recordCause(a vmm.Action) {
-	if d == nil || !d.HasProcess() {
+// recordCause records why a Stop or a Kill ends the live instance. The directory may be nil.
+func (m *Machine) recordCause(dir *Dir, a vmm.Action) {
+	if !m.checkExit(dir) {
 		return
 	}
 
 	if a.Shutdown {
-		d.shutdown = true
-		d.AskedToStop = a.Instance
+		dir.AskedToStop = a.Instance
 	}
-	d.stopped = d.stopped || a.StopsVM()
-	d.killedAfterMs = max(d.killedAfterMs, a.GraceMs)
+	if dir.NoteCause(a) {
+		m.saveRecord(dir)
+	}
 }
 
 // RestartAsPlanned does what 'systemctl restart' does: the daemon prepares its VMs and ends, and the next one starts after a delay.

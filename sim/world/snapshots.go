@@ -125,7 +125,7 @@ func (g *Guest) newSnapshot(a vmm.Action) *Snapshot {
 		readOnly:   g.readOnlyData(),
 		memoryMiB:  g.MemoryMiB,
 		containers: slices.Clone(g.Containers),
-		kernel:     g.Dir.Kernel,
+		kernel:     g.Dir.KernelID,
 	}
 	lacksQEMU := nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if lacksQEMU || g.Spec.GetFlake().GetConfig().GetSharesStore() {

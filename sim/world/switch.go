@@ -59,6 +59,7 @@ func (g *Guest) recordSwitch(a *logv1.Assignment) {
 	runner := dir.Nix.ForGeneration(a.SpecGeneration)
 	dir.SpecGeneration = a.SpecGeneration
 	dir.Nix = dir.Nix.WithActivated(runner)
+	m.saveRecord(dir)
 	m.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
 	g.Switching = true
 	g.expectBootReport()

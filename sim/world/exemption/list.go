@@ -20,6 +20,12 @@ var (
 		Page:     "dev/architecture.md",
 		Sentence: "Operators run `confirm-off` only for machines that are really off.",
 	})
+	LostRecord = add(Exemption{
+		Name:     "LostRecord",
+		Excuses:  "A host that has lost its record of a VM uses the number of an attempt again.",
+		Page:     "spec/promises.md",
+		Sentence: "The host restarts the VM, even one that had finished, and may count its attempts from 1 again.",
+	})
 	KillAfterFence = add(Exemption{
 		Name:     "KillAfterFence",
 		Excuses:  "A host kills a suspended guest that should run, without a grace period.",

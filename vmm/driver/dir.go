@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Dir holds the paths of an instance.
@@ -69,9 +70,9 @@ const (
 func (d Dir) WorkDir() string { return filepath.Join(d.State, WorkDirName) }
 
 // HasDirectoryVolume reports whether WorkDir is a link to a volume.
-func (d Dir) HasDirectoryVolume() bool {
-	_, err := os.Readlink(d.WorkDir())
-	return err == nil
+func (d Dir) HasDirectoryVolume() (bool, error) {
+	target, err := hostfs.LinkTarget(d.WorkDir())
+	return target != "", err
 }
 
 // IsRunner reports whether a runner of microvm.nix has started the instance. Its hypervisor can reach no other

@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // The directories of a hypervisor with a private root directory: see package firecracker.
@@ -16,7 +16,10 @@ const (
 )
 
 // IsJailed reports whether the current instance uses a jail.
-func (d Dir) IsJailed() bool { return hostfs.Exists(filepath.Join(d.Run, JailDir)) }
+func (d Dir) IsJailed() bool {
+	isJailed, _ := vfs.Exists(vfs.OS, filepath.Join(d.Run, JailDir)) // a wrong answer only fails a snapshot, or changes a message
+	return isJailed
+}
 
 // SnapshotTarget returns the directory that the hypervisor writes a snapshot to, as a host path and
 // as the hypervisor sees it.

@@ -127,10 +127,14 @@ func (v *vm) addToBackup(source *backup.Source, req *hostv1.CaptureDisksRequest)
 	}
 
 	for _, open := range v.rec.Volumes {
+		server, err := v.blockServerOf(open)
+		if err != nil {
+			return err
+		}
 		for i := range source.Volumes {
 			if volume := &source.Volumes[i]; volume.UID == open.Volume && open.Writes {
 				volume.Disk = open.Disk
-				volume.Server = v.blockServerOf(open)
+				volume.Server = server
 				volume.LacksProxy = v.lacksProxy(open, volume.Format)
 			}
 		}
@@ -165,7 +169,7 @@ func (v *vm) checkCapturable() error {
 		return errStillStarting
 	}
 
-	if err := v.followReplacedImages(); err != nil {
+	if err := v.settleImages(); err != nil {
 		return err
 	}
 	return v.checkOpenSizes()

@@ -88,21 +88,19 @@ func (v *vm) addProxy(boot *driver.Boot, open *storage.OpenVolume) error {
 	return v.h.servers.AddStep(boot.Servers, proxy)
 }
 
-// imageInode returns the inode of the file that a runner reaches under the name of an image, or 0 if there is none.
-func (v *vm) imageInode(name string) uint64 {
-	image := filepath.Join(v.paths.WorkDir(), name)
-	if target, _ := os.Readlink(image); target == proxyPrefix+name {
-		return v.rec.Links[name]
-	}
-	return inodeOf(image)
+// isProxyLink reports whether the name of an image is the symbolic link that addProxy has created.
+func (v *vm) isProxyLink(name string) (bool, error) {
+	target, err := hostfs.LinkTarget(filepath.Join(v.paths.WorkDir(), name))
+	return target == proxyPrefix+name, err
 }
 
 // blockServerOf returns the name of the block server through which the instance writes a volume, or "".
-func (v *vm) blockServerOf(open storage.OpenVolume) string {
-	if linked, isLinked := v.rec.Links[open.Disk]; isLinked && v.imageInode(open.Disk) != linked {
-		return "" // the runner has replaced the image, so the proxy has the previous file
+func (v *vm) blockServerOf(open storage.OpenVolume) (string, error) {
+	// The proxy of a replaced image has the previous file.
+	if isReplaced, err := v.h.volumes.IsImageReplaced(v.workDir(), open); isReplaced || err != nil {
+		return "", err
 	}
-	return cmp.Or(open.Server, open.Proxy)
+	return cmp.Or(open.Server, open.Proxy), nil
 }
 
 // removeProxyFiles removes the sockets and the mount points of an instance that has ended.

@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // The fake hypervisor takes no lock of its own, like Firecracker.
@@ -58,7 +57,7 @@ func TestLockedOwnDiskIsNeitherOpenedNorRemoved(t *testing.T) {
 			b.i.Attempt++
 			wantErrorWith(t, b.doVerb(vmm.Start, b.i, b.a), storage.ErrInUse.Error())
 			b.reconcileOnly(removedVolume(b.desiredVolume(), 0))
-			if !hostfs.Exists(b.diskFile("data")) || !hasMark(t, b.diskFile("data")) {
+			if !fileExists(b.diskFile("data")) || !hasMark(t, b.diskFile("data")) {
 				t.Error("the disk is gone")
 			}
 		})

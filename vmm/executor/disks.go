@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -27,7 +26,8 @@ func isOwn(mount *logv1.VolumeConfig) bool { return mount.GetVolume().GetOwner()
 
 // listReadOnlyDisks returns the paths of the files in the VM's directory of disks.
 func (v *vm) listReadOnlyDisks() ([]string, error) {
-	return filepath.Glob(storage.DiskPath(v.paths.State, "*"))
+	files, err := hostfs.List(filepath.Join(v.paths.State, storage.DisksDir))
+	return slices.DeleteFunc(files, func(file string) bool { return filepath.Ext(file) != ".raw" }), err
 }
 
 // missingDisks is the error of a start that has not found data which existed before.
@@ -150,33 +150,11 @@ func (v *vm) keepStrayFiles() error {
 
 // moveToOrphans moves a file or a directory of the VM to the orphaned files, if it holds anything.
 func (v *vm) moveToOrphans(file, name, why string) error {
-	if !holdsData(file) {
-		return os.RemoveAll(file)
-	}
-
 	orphan := storage.Orphan{VMUID: v.uid, Disk: name, Reason: why}
 	if v.rec != nil {
 		orphan.VM = v.rec.Name
 	}
-	return v.h.orphans.Add(file, orphan)
-}
-
-// holdsData reports whether a file, or any file in a directory, has content.
-func holdsData(path string) bool {
-	found := false
-	_ = filepath.WalkDir(path, func(file string, entry fs.DirEntry, err error) error { // the callback returns no error
-		if err != nil {
-			found = !errors.Is(err, fs.ErrNotExist) // an unreadable file may hold data
-		} else {
-			found = entry.Type().IsRegular() && hostfs.Usage(vfs.OS, file) > 0
-		}
-
-		if found {
-			return fs.SkipAll
-		}
-		return nil
-	})
-	return found
+	return v.h.orphans.AddUnlessEmpty(file, orphan)
 }
 
 // dirsToLock returns the directories with the disks that the instance writes. Block servers lock their disks

@@ -18,7 +18,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // diskBench is a host with a fake hypervisor, and a VM with disks.
@@ -170,7 +169,7 @@ func TestMissingDiskFailsStart(t *testing.T) {
 			b.i.Attempt++
 			done, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a})
 			wantErrorWith(t, err, lost+" is missing")
-			if !slices.Equal(done.Missing, []string{b.desiredVolume().Uid}) || hostfs.Exists(lost) {
+			if !slices.Equal(done.Missing, []string{b.desiredVolume().Uid}) || fileExists(lost) {
 				t.Fatalf("a start without its disk: %+v", done)
 			}
 			b.awaitObserved("the loss", func(o vmm.Observed) bool {
@@ -430,7 +429,7 @@ func TestUnknownSnapshotsAreOrphaned(t *testing.T) {
 		Generation: 2, Revision: 70, Known: []*logv1.KnownHistory{{Generation: 1, Revision: 50}},
 	}})
 	b.awaitObserved("the list is carried out", func(o vmm.Observed) bool { return o.Kept == 70 })
-	if hostfs.Exists(b.h.snapshots.Dir("1-40")) {
+	if fileExists(b.h.snapshots.Dir("1-40")) {
 		t.Error("a deleted snapshot is still there")
 	}
 	list, err := b.h.ListOrphans()
@@ -440,7 +439,7 @@ func TestUnknownSnapshotsAreOrphaned(t *testing.T) {
 	if err := b.h.DeleteOrphan("1-60"); err != nil {
 		t.Fatal(err)
 	}
-	if list, err := b.h.ListOrphans(); err != nil || len(list) != 0 || hostfs.Exists(b.h.snapshots.Dir("1-60")) {
+	if list, err := b.h.ListOrphans(); err != nil || len(list) != 0 || fileExists(b.h.snapshots.Dir("1-60")) {
 		t.Error(list, err)
 	}
 }

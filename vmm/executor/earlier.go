@@ -7,18 +7,19 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/ctxtime"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // RUN depends on the identity of a host. So a node that gets another identity would not find the instances that it has
@@ -44,16 +45,36 @@ type hostRecord struct {
 // stateFormat is the version of the layout of STATE: see docs/dev/compatibility.md.
 const stateFormat = 5
 
-// CheckFormat returns an error if a STATE has disks in a layout that this version does not support.
+// ErrUnknownFormat means that a STATE has disks in a layout that this version does not support.
+var ErrUnknownFormat = errors.New("the disks have an unknown format")
+
+// CheckFormat returns ErrUnknownFormat for a STATE that this version can't use, or why the STATE can't be read.
 func CheckFormat(state string) error {
-	stored, _ := readHostRecord(state) // New replaces a damaged record
+	stored, err := readStateRecord(state)
+	if err != nil {
+		return err
+	}
+	cluster, err := ClusterOfDisks(state)
+	if err != nil {
+		return err
+	}
 
 	// A new STATE has no record. A newer layout may have its disks where ClusterOfDisks doesn't find them.
-	isUnused := stored.Format < stateFormat && ClusterOfDisks(state) == ""
+	isUnused := stored.Format < stateFormat && cluster == ""
 	if stored.Format == stateFormat || isUnused {
 		return nil
 	}
-	return fmt.Errorf("the disks have an unknown format: %s has format %d, and this version supports format %d", state, stored.Format, stateFormat)
+	return fmt.Errorf("%w: %s has format %d, and this version supports format %d", ErrUnknownFormat, state, stored.Format, stateFormat)
+}
+
+// readStateRecord is readHostRecord for a STATE. A record that can't be read must not count as a first start. Suppose that
+// the node has joined again since it was written: the first list of snapshots would then delete all of the earlier host.
+func readStateRecord(state string) (hostRecord, error) {
+	stored, err := readHostRecord(state)
+	if err != nil {
+		return stored, fmt.Errorf("%w; if the file stays unreadable, delete it only if this node has not joined a cluster since its last start", err)
+	}
+	return stored, nil
 }
 
 // readHostRecord returns the record in a directory, or the zero record if there is none.
@@ -86,9 +107,9 @@ func (h *Host) recordHost() error {
 		return err
 	}
 
-	stored, _ := readHostRecord(h.paths.state) // a damaged record is replaced
-	if stored == current {
-		return nil
+	stored, err := readStateRecord(h.paths.state)
+	if err != nil || stored == current {
+		return err
 	}
 
 	isNewHost := stored.ClusterID != current.ClusterID || stored.HostID != current.HostID
@@ -131,18 +152,18 @@ func (r hostRecord) hasUsed(state shim.File) bool {
 
 // ClusterOfDisks returns the id of the cluster whose VMs, volumes, snapshots or orphaned disks are in a STATE, or
 // "" if the directory has none.
-func ClusterOfDisks(state string) string {
-	hasEntries := func(name string) bool {
-		entries, _ := os.ReadDir(filepath.Join(state, name)) // New reports a directory that can't be read
-		return len(entries) > 0
+func ClusterOfDisks(state string) (string, error) {
+	for _, name := range []string{"vms", "volumes", "snapshots", "orphaned", "saved"} {
+		entries, err := hostfs.List(filepath.Join(state, name))
+		if err != nil {
+			return "", err
+		}
+		if len(entries) > 0 {
+			stored, err := readStateRecord(state)
+			return stored.ClusterID, err
+		}
 	}
-	dirsWithDisks := []string{"vms", "volumes", "snapshots", "orphaned", "saved"}
-	if !slices.ContainsFunc(dirsWithDisks, hasEntries) {
-		return ""
-	}
-
-	r, _ := readHostRecord(state) // New replaces a damaged record
-	return r.ClusterID
+	return "", nil
 }
 
 // EndEarlierHosts kills the instances and block servers of each other host that has used cfg.StateDir, and returns when
@@ -158,7 +179,11 @@ func EndEarlierHosts(ctx context.Context, cfg Config) error {
 	state := identifyDir(cfg.StateDir)
 	present := newLayout(&cfg).run
 	for _, run := range runs {
-		if isSameDir(run, present) {
+		isPresent, err := isSameDir(run, present)
+		if err != nil {
+			return fmt.Errorf("examine the directory of another host: %w", err)
+		}
+		if isPresent {
 			continue
 		}
 
@@ -179,25 +204,40 @@ func EndEarlierHosts(ctx context.Context, cfg Config) error {
 
 // listRunDirsOfHosts returns the RUN of each host in cfg.RunRoot, and that of the last host that has used cfg.StateDir.
 func listRunDirsOfHosts(cfg Config) ([]string, error) {
-	files, err := filepath.Glob(filepath.Join(cfg.RunRoot, "*", hostFile))
+	dirs, err := hostfs.List(cfg.RunRoot)
 	if err != nil {
 		return nil, err
 	}
 
 	var runs []string
-	for _, file := range files {
-		runs = append(runs, filepath.Dir(file))
+	for _, dir := range dirs {
+		hasRecord, err := vfs.Exists(vfs.OS, filepath.Join(dir, hostFile))
+		isForeign := errors.Is(err, unix.ENOTDIR) || errors.Is(err, os.ErrPermission) // a socket, or the directory of another user
+		if err != nil && !isForeign {
+			return nil, err
+		}
+		if hasRecord {
+			runs = append(runs, dir)
+		}
 	}
-	if last, _ := readHostRecord(cfg.StateDir); last.Run != "" { // a damaged record leaves the hosts in RUNROOT
+
+	last, err := readStateRecord(cfg.StateDir)
+	if last.Run != "" {
 		runs = append(runs, last.Run)
 	}
-	return runs, nil
+	return runs, err
 }
 
-func isSameDir(a, b string) bool {
-	first, _ := os.Stat(a) // SameFile reports false for nil
-	second, _ := os.Stat(b)
-	return os.SameFile(first, second)
+// isSameDir reports whether two paths, which may be missing, lead to one directory.
+func isSameDir(a, b string) (bool, error) {
+	first, firstErr := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	for _, err := range []error{firstErr, secondErr} {
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return false, err
+		}
+	}
+	return os.SameFile(first, second), nil // false for nil
 }
 
 // endHost ends the processes of an earlier host, and removes its network interfaces.
@@ -212,7 +252,7 @@ func endHost(ctx context.Context, cfg Config, paths layout, earlier hostRecord) 
 	}
 	defer lock.release()
 
-	instances, err := filepath.Glob(filepath.Join(paths.runsDir(), "*"))
+	instances, err := hostfs.List(paths.runsDir())
 	if err != nil {
 		return err
 	}

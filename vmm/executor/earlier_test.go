@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -62,6 +63,33 @@ func TestSnapshotsOfAnEarlierHostAreOrphaned(t *testing.T) {
 	left := b.orphanedDisks()["snapshot 1-7"]
 	if _, _, err := storage.ReadManifest(vfs.OS, left.GetPath()); err != nil {
 		t.Errorf("the snapshot is not orphaned: %v", err)
+	}
+}
+
+func TestUnreadableHostRecordCostsNoSnapshot(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t)
+	b.writeFakeSnapshot(t, "1-7")
+	b.h.Close()
+
+	// A symbolic link makes the read fail, also for root.
+	record := filepath.Join(b.cfg.StateDir, hostFile)
+	b.check(errors.Join(os.Rename(record, record+".aside"), os.Symlink(record+".aside", record)))
+	b.cfg.HostID = "2"
+	successor := b.h.cfg
+	successor.HostID = "2"
+	if err := CheckFormat(b.cfg.StateDir); err == nil {
+		t.Error("the format counts as known")
+	}
+	if h, err := New(successor); err == nil {
+		h.Close()
+		t.Fatal("a host has started with snapshots of an unknown identity, which its first list would delete")
+	}
+
+	b.check(os.Rename(record+".aside", record))
+	b.reopenHost()
+	if b.orphanedDisks()["snapshot 1-7"] == nil {
+		t.Error("the snapshot is not orphaned")
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // spaceCheckInterval is how often the free disk space is measured.
@@ -34,8 +33,10 @@ func (h *Host) findLinks(facts *logv1.HostFacts) {
 		return
 	}
 	if names, err := links.Uplinks(maxLinks); err == nil {
-		facts.BridgeHelper = hostfs.Exists(nix.BridgeHelper)
 		facts.Links = names
+	}
+	if hasHelper, err := vfs.Exists(vfs.OS, nix.BridgeHelper); err == nil {
+		facts.BridgeHelper = hasHelper
 	}
 }
 

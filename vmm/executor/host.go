@@ -3,7 +3,9 @@ package executor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -14,6 +16,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver/microvm"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/executor/vfio"
@@ -221,6 +224,13 @@ func (h *Host) recoverFiles() error {
 	}
 	if err := h.recordHost(); err != nil {
 		return fmt.Errorf("record the host in its directories: %w", err)
+	}
+
+	// A killed daemon may have left lists and notes without a sync, which this one would not write again.
+	for _, dir := range []string{h.paths.seenPathsDir(), h.paths.originalsDir()} {
+		if err := durable.SyncDir(dir); !errors.Is(err, fs.ErrNotExist) {
+			h.warnIfError("failed to sync a directory of the host", err)
+		}
 	}
 	return h.disks.Recover()
 }

@@ -157,7 +157,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 		t.Error("it outlives its shim")
 	}
 	b.must(vmm.Remove, i, nil)
-	if hostfs.Exists(run) || hostfs.Exists(state) {
+	if fileExists(run) || fileExists(state) {
 		t.Error("something of it is left")
 	}
 	if now := b.ownMounts(); now != mounts {

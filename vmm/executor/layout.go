@@ -24,11 +24,12 @@ func (l layout) runsDir() string { return filepath.Join(l.run, "v") }
 func (l layout) runOf(uid string) string {
 	return filepath.Join(l.runsDir(), hostfs.ShortHash(16, uid))
 }
-func (l layout) leasesDir() string  { return filepath.Join(l.run, "leases") }
-func (l layout) routerDir() string  { return filepath.Join(l.run, "router") }
-func (l layout) serversDir() string { return filepath.Join(l.run, "b") }
-func (l layout) statesDir() string  { return filepath.Join(l.state, "vms") }
-func (l layout) garbageDir() string { return storage.GarbageDir(l.state) }
+func (l layout) leasesDir() string    { return filepath.Join(l.run, "leases") }
+func (l layout) routerDir() string    { return filepath.Join(l.run, "router") }
+func (l layout) serversDir() string   { return filepath.Join(l.run, "b") }
+func (l layout) statesDir() string    { return storage.VMsDir(l.state) }
+func (l layout) garbageDir() string   { return storage.GarbageDir(l.state) }
+func (l layout) seenPathsDir() string { return filepath.Join(l.state, "paths") }
 
 func (l layout) stateOf(uid string) string      { return filepath.Join(l.statesDir(), uid) }
 func (l layout) consolePath(uid string) string  { return filepath.Join(l.stateOf(uid), "console.log") }

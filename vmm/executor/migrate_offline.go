@@ -33,6 +33,9 @@ func (v *vm) handOverVolumes(action vmm.Action) error {
 		return fmt.Errorf("the disks can't be copied: %w", err)
 	}
 
+	if err := v.unlinkImages(); err != nil {
+		return err
+	}
 	if err := v.resolveRestore(); err != nil {
 		return fmt.Errorf("put back the disks from before a restore: %w", err)
 	}

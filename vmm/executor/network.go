@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/tunnel"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // NetworkMode is the way in which a host connects its VMs to routed networks.
@@ -79,8 +80,8 @@ func (h *Host) endOldRouters() {
 			continue
 		}
 
-		instances, _ := filepath.Glob(filepath.Join(other.runsDir(), "*"))
-		if !slices.ContainsFunc(instances, isAlive) {
+		instances, err := hostfs.List(other.runsDir())
+		if err == nil && !slices.ContainsFunc(instances, isAlive) {
 			h.warnIfError("failed to end the router of an earlier host", router.LeaveAbandoned(h.ctx, other.routerDir()))
 		}
 	}

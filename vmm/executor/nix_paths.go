@@ -19,7 +19,6 @@ import (
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A Nix runner can have data without a volume of its own: shares, images with an absolute path, and images in a directory
@@ -35,7 +34,7 @@ type runnerPath struct {
 	IsReplaceable bool `json:"replaceable,omitempty"`
 }
 
-func (v *vm) seenPathsFile() string { return filepath.Join(v.h.cfg.StateDir, "paths", v.uid+".json") }
+func (v *vm) seenPathsFile() string { return filepath.Join(v.h.paths.seenPathsDir(), v.uid+".json") }
 
 // readSeenPaths returns the bytes that each path has durably had. A share has 0.
 func (v *vm) readSeenPaths() (map[string]int64, error) {
@@ -121,7 +120,8 @@ func (v *vm) claimRunnerPaths(action vmm.Action, rec *record) (err error) {
 
 	// Two kinds of images are absent from the directory without a loss. One has become a volume, and a snapshot brings the other back.
 	isElsewhere := func(path runnerPath) bool {
-		if !path.IsReplaceable || hostfs.Exists(path.Path) {
+		exists, err := vfs.Exists(vfs.OS, path.Path)
+		if !path.IsReplaceable || exists || err != nil { // checkRunnerPaths examines the path again
 			return false
 		}
 		return v.h.volumes.HasDiskOf(v.uid, filepath.Base(path.Path)) || action.Restore != nil
@@ -159,19 +159,27 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 		if !wasSeen {
 			continue
 		}
-		if err := v.checkSeenPath(path, size); err != nil {
-			missing.add(path.Path, err) // no volume has this uid, so only the backoff repeats the start
+
+		// No volume has the path as its uid, so only the backoff repeats the start.
+		exists, err := vfs.Exists(vfs.OS, path.Path)
+		if exists {
+			err = storage.CheckSize(vfs.OS, path.Path, size)
+		}
+		switch {
+		case errors.Is(err, storage.ErrShrunk):
+			missing.add(path.Path, err)
+		case err != nil:
+			return err
+		case !exists:
+			missing.add(path.Path, v.missingPathError(path))
 		}
 	}
 	return missing.orNil()
 }
 
-// checkSeenPath returns the loss of a path that had size bytes, with its remedy.
-func (v *vm) checkSeenPath(path runnerPath, size int64) error {
-	switch {
-	case hostfs.Exists(path.Path):
-		return storage.CheckSize(vfs.OS, path.Path, size)
-	case path.IsShare:
+// missingPathError describes the loss of a path, with its remedy.
+func (v *vm) missingPathError(path runnerPath) error {
+	if path.IsShare {
 		return fmt.Errorf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one", path.Path)
 	}
 	return fmt.Errorf("this host had %s, and the file is missing; restore it, or delete %s to start the VM with an empty one", path.Path, v.seenPathsFile())
@@ -199,7 +207,10 @@ func (v *vm) recordRunnerPaths(policy sizePolicy) error {
 
 	seen := maps.Clone(before)
 	for _, path := range v.rec.Paths {
-		exists := hostfs.Exists(path.Path)
+		exists, err := vfs.Exists(vfs.OS, path.Path)
+		if err != nil {
+			return err
+		}
 		mayBeReplaced := policy == resetSizes || !exists
 		if path.IsReplaceable && mayBeReplaced {
 			delete(seen, path.Path)

@@ -24,10 +24,15 @@ const snapshotRootPrefix = "snapshot."
 
 // nixManifest returns the manifest for a snapshot of the running Nix VM, without its files.
 func (v *vm) nixManifest(ctx context.Context) (*storage.Manifest, error) {
-	if err := v.followReplacedImages(); err != nil {
+	if err := v.settleImages(); err != nil {
 		return nil, err
 	}
 	if err := v.checkHasOnlyVolumes(ctx); err != nil {
+		return nil, err
+	}
+
+	replacedImage, err := v.findReplacedImage()
+	if err != nil {
 		return nil, err
 	}
 
@@ -36,7 +41,7 @@ func (v *vm) nixManifest(ctx context.Context) (*storage.Manifest, error) {
 		Hypervisor:  v.rec.Hypervisor,
 		Runner:      v.rec.Nix.Active(),
 		Shape:       v.rec.Shape,
-		WhyNoMemory: v.whyNoNixMemory(),
+		WhyNoMemory: v.whyNoNixMemory(replacedImage),
 	}
 	if v.rec.GuestBoot != nil {
 		manifest.Boot = v.rec.GuestBoot.Report
@@ -72,9 +77,9 @@ func (v *vm) checkHasOnlyVolumes(ctx context.Context) error {
 }
 
 // whyNoNixMemory returns why the guest could not continue from saved memory, or "".
-func (v *vm) whyNoNixMemory() string {
-	if image := v.replacedImage(); image != "" {
-		return "the runner replaces " + image + " when it starts"
+func (v *vm) whyNoNixMemory(replacedImage string) string {
+	if replacedImage != "" {
+		return "the runner replaces " + replacedImage + " when it starts"
 	}
 	if !nix.TakesArgs(v.rec.Nix.Booted) { // the others read and write snapshots by paths that the user microvm can't reach
 		return "only a runner with QEMU and Blixard's modules can save memory"

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/proto/advice"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // The host module of microvm.nix may still run the original of a NixOS VM. Both would use the same shares, taps and addresses,
@@ -126,8 +126,8 @@ func findHypervisorIn(dir string) string {
 func checkServiceIsOff(ctx context.Context, service string) error {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,UnitFileState,WantedBy,RequiredBy", service).Output()
 	hasAnswer := err == nil && len(out) > 0 // in a chroot, systemctl ignores the request
-	if hasSystemd := hostfs.Exists("/run/systemd/system"); !hasAnswer && !hasSystemd {
-		return nil
+	if hasSystemd, statErr := vfs.Exists(vfs.OS, "/run/systemd/system"); !hasAnswer && !hasSystemd {
+		return statErr
 	}
 	if err != nil {
 		return fmt.Errorf("systemctl show %s: %w", service, err)

@@ -51,8 +51,8 @@ type record struct {
 
 	// Paths has the data of a Nix runner that are not volumes: see nix_paths.go.
 	Paths []runnerPath `json:"paths,omitempty"`
-	// Links maps each image that may be linked into the working directory to its inode at the start: see workdir.go.
-	Links map[string]uint64 `json:"links,omitempty"`
+	// Links has the images that may be linked into the working directory.
+	Links storage.Links `json:"links,omitempty"`
 	// SourceDigests maps the name of each read-only disk to the digest of its source.
 	SourceDigests map[string]string `json:"sourceDigests,omitempty"`
 	// Name is the VM's name.

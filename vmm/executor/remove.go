@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm"
@@ -37,6 +38,11 @@ func (v *vm) removeFiles(action vmm.Action) error {
 	}
 	if err := os.RemoveAll(v.paths.Run); err != nil {
 		return fmt.Errorf("remove the VM's run directory: %w", err)
+	}
+
+	// A full disk must not prevent the removal that would free it.
+	if err := v.unlinkImages(); err != nil && !errors.Is(err, syscall.ENOSPC) {
+		return err
 	}
 
 	// Data is deleted only if a user has deleted the VM.

@@ -118,11 +118,12 @@ func (v *vm) loadSnapshot(ctx context.Context, saver driver.Saver, uid string) e
 	loadErr := saver.LoadMemory(ctx, v.h.snapshots.Dir(uid))
 
 	// A replaced image is the cause to report, even if the load has failed too.
-	if image := v.replacedImage(); image != "" {
+	image, imageErr := v.findReplacedImage()
+	if image != "" {
 		return fmt.Errorf("the runner has replaced %s, which the guest's memory depends on", image)
 	}
-	if loadErr != nil {
-		return loadErr
+	if err := errors.Join(loadErr, imageErr); err != nil {
+		return err
 	}
 
 	if ctx.Err() != nil {

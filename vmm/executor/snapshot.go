@@ -26,8 +26,8 @@ func (v *vm) takeSnapshot(ctx context.Context, action vmm.Action) (*logv1.Snapsh
 	}
 
 	v.checkExit()
-	if _, image, err := storage.ReadManifest(vfs.OS, v.h.snapshots.Dir(action.Snapshot)); err == nil {
-		return image, nil // an earlier daemon has taken it
+	if image, err := v.h.snapshots.Find(action.Snapshot); image != nil || err != nil {
+		return image, err // an earlier daemon has taken it
 	}
 
 	if !v.alive || !v.ready {

@@ -52,6 +52,9 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	}
 	action.Assignment = v.withSnapshotRunner(built, action.Restore)
 
+	if err := v.unlinkImages(); err != nil {
+		return err
+	}
 	if err := v.resolveRestore(); err != nil {
 		return fmt.Errorf("put back the disks from before a restore: %w", err)
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 const (
@@ -77,7 +76,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 	}
 	refuses := func(what string, list []*logv1.VolumeData) {
 		t.Helper()
-		if _, err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || hostfs.Exists(filepath.Dir(b.h.volumes.DiskPath("1-2"))) {
+		if _, err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || fileExists(filepath.Dir(b.h.volumes.DiskPath("1-2"))) {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}

@@ -31,9 +31,9 @@ func (v *vm) takeOverFiles(ctx context.Context, assignment *logv1.Assignment, ru
 		return !isTakenOver(assignment.Spec, mount.Disk)
 	})
 
-	dir := v.directoryToCopy(assignment)
+	dir, err := v.directoryToCopy(assignment)
 	if dir == "" || runner == nil {
-		return nil
+		return err
 	}
 
 	stream, err := v.openMicrovmDirectory(ctx, assignment, dir)
@@ -68,19 +68,23 @@ func isTakenOver(spec *blixardv1.VMSpec, disk string) bool {
 }
 
 // directoryToCopy returns the directory of a take-over whose files the VM still lacks, or "".
-func (v *vm) directoryToCopy(assignment *logv1.Assignment) string {
+func (v *vm) directoryToCopy(assignment *logv1.Assignment) (string, error) {
+	hasWorkDir, err := vfs.Exists(vfs.OS, v.paths.WorkDir())
+	if err != nil {
+		return "", err
+	}
 	hasDisks := len(bootspec.OwnDisks(assignment.Spec)) > len(bootspec.Imports(assignment.Spec))
-	if !hasDisks && inodeOf(v.paths.WorkDir()) == 0 {
-		return assignment.TakeOver
+	if !hasDisks && !hasWorkDir {
+		return assignment.TakeOver, nil
 	}
 
 	for _, mount := range assignment.Volumes {
 		isWanted := isTakenOver(assignment.Spec, mount.Disk) && mount.GetVolume().GetTakeOver() != ""
 		if isWanted && v.h.volumes.IsNew(mount.Volume) {
-			return mount.Volume.TakeOver
+			return mount.Volume.TakeOver, nil
 		}
 	}
-	return ""
+	return "", nil
 }
 
 // checkTakeOverIsComplete refuses to start a VM that lacks the newest files of its original.
@@ -88,7 +92,11 @@ func (v *vm) checkTakeOverIsComplete(ctx context.Context, assignment *logv1.Assi
 	if assignment.Spec.GetFlake() == nil {
 		return nil
 	}
-	if dir := v.directoryToCopy(assignment); dir != "" {
+	dir, err := v.directoryToCopy(assignment)
+	if err != nil {
+		return err
+	}
+	if dir != "" {
 		return fmt.Errorf("%s was not taken over yet", dir)
 	}
 

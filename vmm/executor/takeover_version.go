@@ -16,8 +16,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/original"
 )
 
@@ -45,13 +45,18 @@ func (v *vm) copiedVersionFile() string { return filepath.Join(v.paths.State, "t
 // noteCopiedVersion records the version of a directory that is about to be copied, unless the VM has a part of an earlier one.
 func (v *vm) noteCopiedVersion(assignment *logv1.Assignment, dir string, leftOut []string) error {
 	isCopied := func(mount *logv1.VolumeConfig) bool { return !v.h.volumes.IsNew(mount.Volume) }
-	if inodeOf(v.paths.WorkDir()) != 0 || slices.ContainsFunc(assignment.Volumes, isCopied) {
-		return nil
+	hasWorkDir, err := vfs.Exists(vfs.OS, v.paths.WorkDir())
+	if err != nil || hasWorkDir || slices.ContainsFunc(assignment.Volumes, isCopied) {
+		return err
 	}
 
 	// The host module writes the reference of the flake at each rebuild of the host.
 	leftOut = append(slices.Clip(leftOut), filepath.Join(dir, "flake"))
-	content, err := json.Marshal(copiedVersion{Directory: dir, Named: assignment.TakeOver, LeftOut: leftOut, LastWrite: lastWriteBelow(dir, leftOut)})
+	lastWrite, err := lastWriteBelow(dir, leftOut)
+	if err != nil {
+		return err
+	}
+	content, err := json.Marshal(copiedVersion{Directory: dir, Named: assignment.TakeOver, LeftOut: leftOut, LastWrite: lastWrite})
 	if err != nil {
 		return err
 	}
@@ -122,13 +127,24 @@ func (v *vm) checkCopiedVersion(ctx context.Context, assignment *logv1.Assignmen
 			"run 'blixard vm delete %s' and repeat the take-over with %s, or keep the VM's data by deleting %s",
 			path, assignment.Name, flags, v.copiedVersionFile())
 	}
-	if lastWriteBelow(copied.Directory, copied.LeftOut).After(copied.LastWrite) {
+	lastWrite, err := lastWriteBelow(copied.Directory, copied.LeftOut)
+	if err != nil {
+		return err
+	}
+	if lastWrite.After(copied.LastWrite) {
 		return refusal(copied.Directory)
 	}
 
 	for _, mount := range assignment.Volumes {
 		imported, isImported := copied.Imports[mount.Volume.GetUid()]
-		if !isImported || !hostfs.Exists(imported.Path) { // a deleted original has no newer data
+		if !isImported {
+			continue
+		}
+		exists, err := vfs.Exists(vfs.OS, imported.Path)
+		if err != nil {
+			return err
+		}
+		if !exists { // a deleted original has no newer data
 			continue
 		}
 		if survey, err := original.Inspect(ctx, imported.Path, original.Options{}); err != nil || survey.Version != imported.Version {
@@ -139,12 +155,15 @@ func (v *vm) checkCopiedVersion(ctx context.Context, assignment *logv1.Assignmen
 }
 
 // lastWriteBelow returns the newest modification time of the files below a directory, without some paths.
-func lastWriteBelow(dir string, leftOut []string) (last time.Time) {
-	// Errors are ignored, because the copy reports them, and a deleted original has no newer data.
-	_ = filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+func lastWriteBelow(dir string, leftOut []string) (last time.Time, _ error) {
+	err := filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
 		isLeftOut := slices.Contains(leftOut, path)
 		switch {
+		case errors.Is(err, fs.ErrNotExist): // a deleted original has no newer data
+		case errors.Is(err, fs.ErrPermission): // the copy reports that
+		case err != nil && isLeftOut:
 		case err != nil:
+			return err
 		case isLeftOut && info.IsDir():
 			return fs.SkipDir
 		case !isLeftOut && info.Mode().IsRegular() && info.ModTime().After(last):
@@ -152,5 +171,5 @@ func lastWriteBelow(dir string, leftOut []string) (last time.Time) {
 		}
 		return nil
 	})
-	return last
+	return last, err
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/templates"
 )
 
@@ -193,7 +193,9 @@ func (v *vm) adoptTemplateStart() {
 		return
 	}
 
-	isIdentityDue := v.rec.Template != "" && hostfs.Exists(filepath.Join(v.paths.Run, driver.IdentityFile))
+	// After an error, the guest may still have the identity of its template.
+	hasIdentityFile, err := vfs.Exists(vfs.OS, filepath.Join(v.paths.Run, driver.IdentityFile))
+	isIdentityDue := v.rec.Template != "" && (hasIdentityFile || err != nil)
 	if isIdentityDue {
 		ctx, cancel := v.withCancel(v.h.ctx, &v.stopStart)
 		defer cancel()

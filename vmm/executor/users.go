@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
@@ -203,7 +204,12 @@ func (v *vm) listPrivateFiles(command driver.Command) ([]string, error) {
 	}
 
 	for _, name := range []string{driver.KernelFile, driver.ProgramFile} {
-		if file := filepath.Join(v.paths.State, name); hostfs.Exists(file) {
+		file := filepath.Join(v.paths.State, name)
+		exists, err := vfs.Exists(vfs.OS, file)
+		if err != nil {
+			return nil, err
+		}
+		if exists {
 			files = append(files, file)
 		}
 	}

@@ -4,16 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
@@ -24,8 +24,8 @@ import (
 // to the VM's directory volume, or a plain directory if the VM has none.
 //
 // While an instance lives, each image has its usual name there. An image with one copy is a hard link to the file of
-// its volume, so the hypervisor's user needs no access to the directories of volumes. An image with several copies is
-// a FUSE file of its block server. backup_proxy.go has a third case.
+// its volume, which package storage manages. An image with several copies is a FUSE file of its block server.
+// backup_proxy.go has a third case.
 //
 // The links are removed before the volumes are released. So nothing replaces, moves or orphans a file with two names.
 
@@ -127,7 +127,11 @@ func (v *vm) createWorkVolume(ctx context.Context, assignment *logv1.Assignment,
 	}
 
 	// An earlier spec may have kept this image in the directory, so an empty one could hide its data.
-	if mount.Directory.Created && !hostfs.Exists(dir) {
+	hasDirectory, err := vfs.Exists(vfs.OS, dir)
+	if err != nil {
+		return err
+	}
+	if mount.Directory.Created && !hasDirectory {
 		return fmt.Errorf("the VM's earlier directory may contain this image, and is not on this host: "+
 			"to start with an empty image, run 'blixard volume delete %s', and restart the VM", mount.Directory.Name)
 	}
@@ -150,16 +154,8 @@ func checkImageName(name string) error {
 
 // createImageFrom moves the image of a mount from dir into its new volume. If dir lacks the image, the volume is blank.
 func (v *vm) createImageFrom(ctx context.Context, assignment *logv1.Assignment, mount *logv1.VolumeConfig, dir string) error {
-	file := filepath.Join(dir, mount.Disk)
-	info, err := os.Lstat(file)
-	isMountPoint := err == nil && info.Size() == 0 // of the block server of an earlier start
-	if errors.Is(err, fs.ErrNotExist) || isMountPoint {
-		return v.createBlankImage(ctx, assignment, mount)
-	}
-	if err != nil {
-		return err
-	}
-	return v.h.volumes.CreateFromImage(mount.Volume, file)
+	createBlank := func() error { return v.createBlankImage(ctx, assignment, mount) }
+	return v.h.volumes.TakeImage(mount.Volume, filepath.Join(dir, mount.Disk), createBlank)
 }
 
 // createBlankImage creates the volume of a mount with the commands of the VM's runner.
@@ -179,7 +175,11 @@ func (v *vm) createBlankImage(ctx context.Context, assignment *logv1.Assignment,
 // pointWorkDirAt makes dir the working directory. The files of a plain directory move into a volume that succeeds it.
 func (v *vm) pointWorkDirAt(dir string) error {
 	work := v.paths.WorkDir()
-	if v.paths.HasDirectoryVolume() {
+	isLink, err := v.paths.HasDirectoryVolume()
+	if err != nil {
+		return err
+	}
+	if isLink {
 		if err := os.Remove(work); err != nil {
 			return err
 		}
@@ -188,7 +188,11 @@ func (v *vm) pointWorkDirAt(dir string) error {
 		return durable.MkdirAll(work, 0o700)
 	}
 
-	if hostfs.Exists(work) {
+	isPlain, err := vfs.Exists(vfs.OS, work)
+	if err != nil {
+		return err
+	}
+	if isPlain {
 		if err := moveEntries(work, dir, nil); err != nil {
 			return err
 		}
@@ -208,7 +212,11 @@ func moveEntries(from, to string, except []string) error {
 
 	for _, entry := range entries {
 		target := filepath.Join(to, entry.Name())
-		if slices.Contains(except, entry.Name()) || inodeOf(target) != 0 {
+		exists, err := vfs.Exists(vfs.OS, target)
+		if err != nil {
+			return err
+		}
+		if exists || slices.Contains(except, entry.Name()) {
 			continue
 		}
 		if err := durable.Rename(filepath.Join(from, entry.Name()), target); err != nil {
@@ -218,17 +226,39 @@ func moveEntries(from, to string, except []string) error {
 	return nil
 }
 
-// showImage links an open volume into the working directory, or adds it to the disks that block servers show there.
-func (v *vm) showImage(boot *driver.Boot, volume string, disk storage.Disk) error {
-	if err := v.freeImageName(disk.Name, volume); err != nil {
+// workDir describes the working directory of the recorded instance for package storage.
+func (v *vm) workDir() storage.WorkDir {
+	return storage.WorkDir{
+		Path:    v.paths.WorkDir(),
+		VM:      v.rec.Name,
+		VMUID:   v.uid,
+		Volumes: v.rec.Volumes,
+		Links:   v.rec.Links,
+		Record:  v.recordLinks,
+		IsProxy: v.isProxyLink,
+	}
+}
+
+// recordLinks durably changes the links in the record. After an error, the record keeps its links.
+func (v *vm) recordLinks(links storage.Links) error {
+	next := *v.rec
+	next.Links = links
+	if err := next.writeFile(v.paths.State); err != nil {
 		return err
 	}
+	v.rec.Links = links
+	return nil
+}
+
+// showImage links an open volume into the working directory, or adds it to the disks that block servers show there.
+func (v *vm) showImage(boot *driver.Boot, volume string, disk storage.Disk) error {
+	open := storage.OpenVolume{Volume: volume, Disk: disk.Name}
 	if disk.Server != "" {
 		if !v.h.canMountDisks() {
 			return fmt.Errorf("a NixOS VM with copies needs a daemon that runs as root, and %s", fusedisk.Device)
 		}
 		boot.Disks = append(boot.Disks, disk)
-		return nil
+		return v.h.volumes.FreeImageName(v.workDir(), open)
 	}
 
 	if user := v.h.nix.User; user != nil {
@@ -236,29 +266,11 @@ func (v *vm) showImage(boot *driver.Boot, volume string, disk storage.Disk) erro
 			return err
 		}
 	}
-	if v.rec.Links == nil {
-		v.rec.Links = map[string]uint64{}
-	}
-	v.rec.Links[disk.Name] = inodeOf(disk.Path)
-
-	// The record comes first, so that the next daemon removes the link after a crash.
-	if err := v.rec.writeFile(v.paths.State); err != nil {
-		return err
-	}
-	return os.Link(disk.Path, filepath.Join(v.paths.WorkDir(), disk.Name))
+	return v.h.volumes.LinkImage(v.workDir(), open)
 }
 
-// freeImageName removes the link to a volume's file from the working directory. Another file with its name is orphaned.
-func (v *vm) freeImageName(name, volume string) error {
-	file := filepath.Join(v.paths.WorkDir(), name)
-	if err := v.h.volumes.RemoveLink(volume, file); err != nil {
-		return err
-	}
-	return v.moveToOrphans(file, name, "a disk of the VM has the name of this file")
-}
-
-// recordRunnerFiles takes note of the files that a runner has created before its hypervisor. If that fails, the
-// instance is killed, because the guest's writes would not reach its volume.
+// recordRunnerFiles takes note of the files that a runner has created before its hypervisor. If an image can't
+// become its volume, the instance is killed, because the guest's writes would not be kept.
 func (v *vm) recordRunnerFiles() {
 	policy := keepSizes
 	if wasStartedByThisDaemon := !v.startedAt.IsZero(); wasStartedByThisDaemon {
@@ -266,77 +278,45 @@ func (v *vm) recordRunnerFiles() {
 	}
 	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(policy))
 
-	if err := v.followReplacedImages(); err != nil {
-		v.h.cfg.Log.Error("killing a guest whose image is not its volume", "vm", v.rec.Instance, "err", err)
-		v.h.warnIfError("failed to kill the guest", v.killInstance(v.h.ctx, v.rec.Instance))
-		v.sendReport()
+	err := v.settleImages()
+	if !errors.Is(err, storage.ErrUnfitImage) {
+		v.h.warnIfError("failed to settle the images of a VM; trying again at its next backup, or at its end", err)
+		return
 	}
+
+	v.h.cfg.Log.Error("killing a guest whose image is not its volume", "vm", v.rec.Instance, "err", err)
+	v.h.warnIfError("failed to kill the guest", v.killInstance(v.h.ctx, v.rec.Instance))
+	v.sendReport()
 }
 
-// followReplacedImages gives each volume the file that the runner has put in the place of its link. A preStart script
-// can delete an image at each start, as is usual for a writable overlay of the Nix store.
-func (v *vm) followReplacedImages() error {
-	var failures []error
-	for _, open := range v.rec.Volumes {
-		linkedInode, isLinked := v.rec.Links[open.Disk]
-		if !isLinked {
-			continue
-		}
-		file := filepath.Join(v.paths.WorkDir(), open.Disk)
-		if inode := v.imageInode(open.Disk); inode == 0 || inode == linkedInode {
-			continue
-		}
-
-		// The volume has followed already, or an operator has replaced its file.
-		if inodeOf(v.h.volumes.DiskPath(open.Volume)) != linkedInode {
-			continue
-		}
-		if err := v.h.volumes.ReplaceImage(open.Volume, file); err != nil {
-			failures = append(failures, fmt.Errorf("keep the new image %s of the runner: %w", open.Disk, err))
-		}
-	}
-	return errors.Join(failures...)
-}
-
-// replacedImage returns the name of an image that the runner has replaced since its start, or "".
-func (v *vm) replacedImage() string {
-	for _, open := range v.rec.Volumes {
-		linkedInode, isLinked := v.rec.Links[open.Disk]
-		if isLinked && v.imageInode(open.Disk) != linkedInode {
-			return open.Disk
-		}
-	}
-	return ""
-}
-
-// unlinkImages removes the images of an instance that has ended from its working directory.
-func (v *vm) unlinkImages() error {
-	if v.rec == nil || len(v.rec.Links) == 0 {
+// settleImages makes the images of a guest that is ready its volumes, and ends the time in which its runner may replace them.
+func (v *vm) settleImages() error {
+	// Such a guest counts as ready after a fixed time, when its preStart script may still run. Its images are settled at its end.
+	if _, isAssumedReady := v.monitor.(qemu.Socketless); isAssumedReady {
 		return nil
 	}
-	v.h.warnIfError("a file of a runner becomes an orphaned disk", v.followReplacedImages())
-
-	var failures []error
-	for _, open := range v.rec.Volumes {
-		if _, isLinked := v.rec.Links[open.Disk]; !isLinked {
-			continue
-		}
-		if err := v.freeImageName(open.Disk, open.Volume); err != nil {
-			failures = append(failures, err)
-			continue
-		}
-		delete(v.rec.Links, open.Disk)
-	}
-
-	failures = append(failures, v.rec.writeFile(v.paths.State))
-	return errors.Join(failures...)
+	return v.h.volumes.SettleImages(v.workDir())
 }
 
-// inodeOf returns the inode number of a path, or 0 if it is missing.
-func inodeOf(path string) uint64 {
-	info, err := os.Lstat(path)
-	if err != nil {
-		return 0
+// findReplacedImage returns the name of an image that the runner has replaced since its start, or "".
+func (v *vm) findReplacedImage() (string, error) {
+	for _, open := range v.rec.Volumes {
+		isReplaced, err := v.h.volumes.IsImageReplaced(v.workDir(), open)
+		if err != nil {
+			return "", fmt.Errorf("examine the image %s: %w", open.Disk, err)
+		}
+		if isReplaced {
+			return open.Disk, nil
+		}
 	}
-	return info.Sys().(*syscall.Stat_t).Ino
+	return "", nil
+}
+
+// unlinkImages removes the images of an instance that has ended from its working directory. Until that has succeeded, a
+// volume may lack the guest's writes, so a start, a move and a removal repeat the call.
+func (v *vm) unlinkImages() error {
+	if v.rec == nil {
+		return nil
+	}
+	return v.h.volumes.UnlinkImages(v.workDir())
 }

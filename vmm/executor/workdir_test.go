@@ -103,6 +103,11 @@ func TestVolumeFollowsTheImageThatItsRunnerReplaces(t *testing.T) {
 	for _, marks := range []string{"1", "2", "23"} {
 		r.wantMarks(flakeWith(listedImage()), r.ownDisk("1-1", "var.img"), marks)
 	}
+
+	disks, err := r.h.ListOrphansWithTrash()
+	if err != nil || len(disks) != 1 || disks[0].ExpireTime == nil {
+		t.Errorf("the trash should have the replaced image, and the host lists %v (%v)", disks, err)
+	}
 }
 
 func TestImageLeavesTheDirectoryAndIsNeverReplacedByAnEmptyOne(t *testing.T) {
@@ -178,18 +183,13 @@ func TestMissingImageOfTheHostIsNoticedWithoutTheRecordOfTheVM(t *testing.T) {
 
 func TestVolumeDoesNotFollowALargerImage(t *testing.T) {
 	t.Parallel()
-	r := newMarkingRunner(t, "", "var.img")
-	a := flakeWith(listedImage())
-	r.wantMarks(a, r.ownDisk("1-1", "var.img"), "1")
-	if err := os.WriteFile(r.workFile("larger"), make([]byte, 1<<20+1), 0o600); err != nil {
-		t.Fatal(err)
+	r := newMarkingRunner(t, `[ $BLIXARD_ATTEMPT != 2 ] || { rm var.img; truncate -s 2M var.img; }`, "var.img")
+	for _, marks := range []string{"1", "1", "13"} {
+		r.wantMarks(flakeWith(listedImage()), r.ownDisk("1-1", "var.img"), marks)
 	}
-
-	err := r.h.volumes.ReplaceImage(a.Volumes[0].Volume.Uid, r.workFile("larger"))
-	if err == nil || !strings.Contains(err.Error(), "has 2 MiB") {
-		t.Errorf("the replacement has ended with %v", err)
+	if orphans, err := r.h.ListOrphans(); len(orphans) != 1 {
+		t.Errorf("the orphaned disks are %v (%v)", orphans, err)
 	}
-	r.wantMarks(a, r.ownDisk("1-1", "var.img"), "12")
 }
 
 func TestImageIsUnlinkedAfterAnotherHasFailed(t *testing.T) {
@@ -207,7 +207,7 @@ func TestImageIsUnlinkedAfterAnotherHasFailed(t *testing.T) {
 	tooLong := strings.Repeat("x", 300)
 	v.rec = &record{
 		Volumes: append([]storage.OpenVolume{{Volume: "9-9", Disk: tooLong}}, storage.VolumesOf(a)...),
-		Links:   map[string]uint64{tooLong: 1, "var.img": inodeOf(disk)},
+		Links:   map[string]uint64{tooLong: 1, "var.img": 0},
 	}
 
 	if err := v.unlinkImages(); err == nil {

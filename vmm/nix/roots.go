@@ -124,7 +124,14 @@ func (b *Builder) loadHeldPaths() error {
 
 // loadHeldPath adds the path in dir, or removes dir if the path is unused or lost.
 func (b *Builder) loadHeldPath(dir string) error {
-	r := readHeldPath(dir)
+	encoded, err := os.ReadFile(filepath.Join(dir, recordFile))
+	isMissing := errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR)
+	if err != nil && !isMissing { // a running VM may need the path
+		b.cfg.Log.Warn("keeping a Nix root whose holders are unknown", "directory", dir, "error", err)
+		return nil
+	}
+
+	r := decodeHeldPath(dir, encoded)
 	if r == nil || !r.isUsed() {
 		b.cfg.Log.Info("removing an unused Nix root", "directory", dir)
 		return os.RemoveAll(dir)
@@ -157,13 +164,8 @@ func dirNumber(entry fs.DirEntry) int {
 	return number
 }
 
-// readHeldPath returns the path in dir, or nil if its file is missing or invalid.
-func readHeldPath(dir string) *heldPath {
-	encoded, err := os.ReadFile(filepath.Join(dir, recordFile))
-	if err != nil {
-		return nil
-	}
-
+// decodeHeldPath returns the path in dir, or nil if the content of its file is empty or invalid.
+func decodeHeldPath(dir string, encoded []byte) *heldPath {
 	r := &heldPath{dir: dir}
 	if err := json.Unmarshal(encoded, r); err != nil {
 		return nil

@@ -38,7 +38,10 @@ func Shares(runner string) (list []Share, err error) {
 	}
 
 	// Each virtiofs share has a directory of facts.
-	tags, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
+	tags, err := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
 	for _, tag := range tags {
 		source, err := virtiofsFact(runner, tag.Name(), "source")
 		if err != nil {

@@ -49,7 +49,7 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 	if _, err := unix.Getxattr(to+"/share/run", "user.a", nil); hasAttribute && err != nil {
 		t.Error(err)
 	}
-	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || hostfs.Exists(to+"/"+nix.HostKeyImage) || hostfs.Usage(vfs.OS, to) > 1<<20 {
+	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || fileExists(to+"/"+nix.HostKeyImage) || hostfs.Usage(vfs.OS, to) > 1<<20 {
 		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, hostfs.Usage(vfs.OS, to))
 	}
 	for name, damaged := range map[string][]byte{
@@ -76,7 +76,7 @@ func TestCopiedDirectoryCannotEscape(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := ReceiveDirectory(to, &stream, nil); err == nil || hostfs.Exists(filepath.Join(to, "../escaped")) {
+		if err := ReceiveDirectory(to, &stream, nil); err == nil || fileExists(filepath.Join(to, "../escaped")) {
 			t.Errorf("%s was created: %v", name, err)
 		}
 	}
@@ -146,4 +146,9 @@ func TestShortageEndsADirectoryWithinAFile(t *testing.T) {
 	if !errors.Is(err, ErrDiskFull) || written() > maxChunkBytes {
 		t.Errorf("the copy has ended after %d bytes with %v", written(), err)
 	}
+}
+
+func fileExists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

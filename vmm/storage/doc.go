@@ -21,6 +21,8 @@
 //
 // Each volume has a label, which tells a restored cluster whether the file is the newest: see label.go.
 //
+// A Nix runner has its volumes as links in its working directory, and may replace them at its start: see workdir.go.
+//
 // A volume can be one of several copies. Package blockserver then writes it: see copies.go.
 //
 // Each process that writes a disk holds a lock, which all other changes respect: see lock.go.

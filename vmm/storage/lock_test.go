@@ -13,7 +13,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // writerLocks takes the lock of each kind of writer on a disk, until the end of the test.
@@ -108,7 +107,7 @@ func TestRecoverKeepsAVolumeThatIsBeingWritten(t *testing.T) {
 		newVolumeFixture(t, state)
 		return f.Truncate(8 << 20)
 	}))
-	if err != nil || !hostfs.Exists(s.DiskPath("1-1")) {
+	if err != nil || !fileExists(s.DiskPath("1-1")) {
 		t.Errorf("the volume was not created (%v)", err)
 	}
 }

@@ -146,6 +146,24 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	return nil
 }
 
+// AddUnlessEmpty is Add for a path that may be missing. A path without any data is removed instead.
+func (l *Orphans) AddUnlessEmpty(path string, orphan Orphan) error {
+	hasData := false
+	err := vfs.Walk(l.sys, path, func(file string, info vfs.Info) error {
+		hasData = hasData || (info.IsRegular && !isEmpty(l.sys, file))
+		return nil
+	})
+
+	// What can't be read may have data.
+	if !hasData && err == nil {
+		return l.sys.RemoveAll(path)
+	}
+	if exists, err := vfs.Exists(l.sys, path); !exists {
+		return err
+	}
+	return l.Add(path, orphan)
+}
+
 // AddAllSnapshots moves each complete snapshot to the orphaned files. No snapshot may be in progress.
 func (l *Orphans) AddAllSnapshots(reason string) error {
 	entries, err := l.sys.ReadDir(l.snapshots.root)

@@ -13,7 +13,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -155,12 +154,12 @@ func TestLastRevertRemovesTheDirectoryOfReverts(t *testing.T) {
 	s.check(os.MkdirAll(other, 0o700))
 
 	s.revertCompletely()
-	if !hostfs.Exists(other) {
+	if !fileExists(other) {
 		t.Fatal("the revert of another VM is gone")
 	}
 
 	s.check(s.SettleRevert("other"))
-	if hostfs.Exists(s.RevertsDir()) {
+	if fileExists(s.RevertsDir()) {
 		t.Error("the empty directory is left over")
 	}
 }
@@ -248,7 +247,7 @@ func TestRevertReplacesLostFiles(t *testing.T) {
 	// A failed start must not hide the losses.
 	s.check(s.revert())
 	s.settle()
-	if hostfs.Exists(s.DiskPath(s.own.Uid)) {
+	if fileExists(s.DiskPath(s.own.Uid)) {
 		t.Error("the missing disk has a file")
 	}
 	if err := s.CheckSize(s.named.Uid); !errors.Is(err, ErrShrunk) {

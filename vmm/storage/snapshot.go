@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -68,6 +69,16 @@ func (s *Snapshots) Exists(uid string) bool {
 
 	_, err := s.sys.Lstat(s.Dir(uid))
 	return s.inProgress[uid] != nil || !errors.Is(err, os.ErrNotExist)
+}
+
+// Find returns the summary of a complete snapshot, or nil if it has to be created. A repeated request must not replace the
+// snapshot of an earlier one, which the cluster may have recorded.
+func (s *Snapshots) Find(uid string) (*logv1.SnapshotImage, error) {
+	_, image, err := ReadManifest(s.sys, s.Dir(uid))
+	if err != nil && !errors.Is(err, errNoSnapshot) {
+		return nil, fmt.Errorf("read the snapshot of an earlier attempt: %w", err)
+	}
+	return image, nil
 }
 
 // Create creates a snapshot atomically. fill writes the files and the manifest into an empty

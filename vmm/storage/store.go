@@ -88,6 +88,7 @@ func (s *Store) syncFound() error {
 		depth int
 	}{
 		{s.dir, 0},
+		{VMsDir(s.dir), 2},
 		{s.Volumes.root, 1},
 		{s.Volumes.RevertsDir(), 2},
 		{s.Snapshots.root, 0},

@@ -1,15 +1,19 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
-// A Nix runner creates its images itself. This file turns such files into volumes, without copying them.
+// A Nix runner creates its images itself. This file turns such files into volumes, without copying them. For the links
+// in its working directory, see workdir.go.
 
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
 func CheckImageFits(fsys vfs.FS, desired *logv1.DesiredVolume, file string) error {
@@ -39,6 +43,19 @@ func (v *Volumes) CreateFromImage(desired *logv1.DesiredVolume, file string) err
 	return v.RemoveLink(desired.Uid, file)
 }
 
+// TakeImage is CreateFromImage for a file that may be missing, in which case it calls createBlank.
+func (v *Volumes) TakeImage(desired *logv1.DesiredVolume, file string, createBlank func() error) error {
+	info, err := v.sys.Lstat(file)
+	isMountPoint := err == nil && info.Size == 0 // of the block server of an earlier start
+	if errors.Is(err, fs.ErrNotExist) || isMountPoint {
+		return createBlank()
+	}
+	if err != nil {
+		return err
+	}
+	return v.CreateFromImage(desired, file)
+}
+
 // RemoveLink durably removes file, if it is a second name for the file of a volume.
 func (v *Volumes) RemoveLink(uid, file string) error {
 	if isLink, err := v.isNameOf(uid, file); !isLink {
@@ -63,8 +80,8 @@ func (v *Volumes) isNameOf(uid, path string) (bool, error) {
 	return other.IsRegular && other.ID == disk.ID, nil
 }
 
-// ReplaceImage makes file the data of a volume with one copy, whose runner has deleted the previous file.
-func (v *Volumes) ReplaceImage(uid, file string) error {
+// replaceImage makes file the data of a volume with one copy. The previous file goes to the trash.
+func (v *Volumes) replaceImage(uid, file string) error {
 	next := v.DiskPath(uid) + ".replacement"
 	if err := v.sys.RemoveAll(next); err != nil {
 		return err
@@ -101,6 +118,10 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 		return err
 	}
 
+	if err := v.keepReplacedImage(uid); err != nil {
+		return err
+	}
+
 	// The recorded size is lowered before the rename. After a crash between the two, neither file counts as shrunk.
 	recorded, err := v.recordedSize(uid)
 	if err != nil {
@@ -110,6 +131,33 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 		return err
 	}
 	return durable.RenameIn(v.sys, next, v.DiskPath(uid))
+}
+
+// replacedImagePeriod is how long the trash keeps an image that a runner has replaced.
+const replacedImagePeriod = 24 * time.Hour
+
+// keepReplacedImage gives the file of a volume a second name in the trash, so that the volume is never without a file.
+func (v *Volumes) keepReplacedImage(uid string) error {
+	if isEmpty(v.sys, v.DiskPath(uid)) {
+		return nil
+	}
+	orphan, err := v.orphanOf(uid, "the VM's runner has replaced this image at a start")
+	if err != nil {
+		return err
+	}
+
+	previous := v.DiskPath(uid) + ".previous"
+	if err := v.sys.RemoveAll(previous); err != nil {
+		return err
+	}
+	if err := v.sys.Link(v.DiskPath(uid), previous); err != nil {
+		return err
+	}
+	defer removeTemporary(v.sys, previous)
+
+	// As after a revert, the volume continues with other data, and the file may go early if the host needs the space.
+	deletion := &logv1.Deletion{Cause: logv1.DeletionCause_DELETION_CAUSE_REVERTED, KeepMs: uint32(replacedImagePeriod.Milliseconds())}
+	return v.orphans.addToTrash(previous, orphan.deletedAs(deletion))
 }
 
 // HasDiskOf reports whether this host has an own disk of a VM, which the cluster has not deleted or given up.

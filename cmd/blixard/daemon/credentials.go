@@ -27,7 +27,7 @@ func (d *daemon) openCredentials(id core.Identity, isMember bool) error {
 		if err := os.RemoveAll(d.joinIDFile()); err != nil {
 			return fmt.Errorf("remove the marker of the finished join: %w", err)
 		}
-	} else if !d.hasUnfinishedJoin() { // only the same key can repeat a join
+	} else if !d.mayHaveUnfinishedJoin() { // only the same key can repeat a join
 		if err := os.RemoveAll(dir); err != nil {
 			return fmt.Errorf("remove the key of an earlier node: %w", err)
 		}
@@ -56,9 +56,9 @@ func (d *daemon) openCredentials(id core.Identity, isMember bool) error {
 // joinIDFile returns a file that exists while the cluster may have admitted this node's key without the node knowing.
 func (d *daemon) joinIDFile() string { return filepath.Join(d.cfg.DataDir, "joining") }
 
-func (d *daemon) hasUnfinishedJoin() bool {
+func (d *daemon) mayHaveUnfinishedJoin() bool {
 	_, err := os.Stat(d.joinIDFile())
-	return err == nil
+	return !errors.Is(err, os.ErrNotExist)
 }
 
 const (

@@ -2,6 +2,8 @@ package daemon
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"path/filepath"
 	"strconv"
 
@@ -20,11 +22,15 @@ func checkDiskFormat(dataDir string) error {
 		return nil
 	}
 
+	next := "the disks are unchanged: check the disk of the data directory, and start the daemon again"
+	if errors.Is(err, executor.ErrUnknownFormat) {
+		next = "the disks are unchanged: start the version of Blixard that has written them"
+	}
 	return &failure.Failure{
 		Code: failure.ExitError,
 		What: "can't use the data directory " + dataDir,
 		Why:  err.Error(),
-		Next: "the disks are unchanged: start the version of Blixard that has written them",
+		Next: next,
 	}
 }
 
@@ -36,7 +42,10 @@ func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
 	}
 
 	// Each cluster counts its uids from 1, so the node would give the disks of another cluster to its own VMs.
-	owner := executor.ClusterOfDisks(filepath.Join(d.cfg.DataDir, hostDir))
+	owner, err := executor.ClusterOfDisks(filepath.Join(d.cfg.DataDir, hostDir))
+	if err != nil {
+		return fmt.Errorf("find the cluster of the disks in the data directory: %w", err)
+	}
 	if owner == "" || owner == id.ClusterID {
 		return nil
 	}

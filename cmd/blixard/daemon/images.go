@@ -16,10 +16,10 @@ import (
 
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/vmm/distro"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // containerConfig returns the configuration for storing container images. The result is nil on a machine that
@@ -50,7 +50,11 @@ func AgentPath() string {
 
 	adjacent := filepath.Join(dir, agentName)
 	packaged := filepath.Join(dir, "..", "libexec", "blixard", agentName)
-	if !hostfs.Exists(adjacent) && hostfs.Exists(packaged) {
+
+	// After an error, ReadAgent reports it for the adjacent file.
+	isAdjacent, err := vfs.Exists(vfs.OS, adjacent)
+	isPackaged, _ := vfs.Exists(vfs.OS, packaged)
+	if err == nil && !isAdjacent && isPackaged {
 		return packaged
 	}
 	return adjacent

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // A node leaves its cluster for another one only if nothing is lost:
@@ -230,9 +231,12 @@ func (d *daemon) resetDatabase(clusterID string) error {
 // follows if the node has left that cluster before.
 func (d *daemon) setAside(name, clusterID string) error {
 	path := filepath.Join(d.cfg.DataDir, name)
-	newPath := unusedPath(path + "." + clusterID)
+	newPath, err := unusedPath(path + "." + clusterID)
+	if err != nil {
+		return fmt.Errorf("keep the data of the earlier cluster: %w", err)
+	}
 
-	err := durable.Rename(path, newPath)
+	err = durable.Rename(path, newPath)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -244,11 +248,11 @@ func (d *daemon) setAside(name, clusterID string) error {
 }
 
 // unusedPath returns the first of base, base.2, base.3 and so on that does not exist.
-func unusedPath(base string) string {
+func unusedPath(base string) (string, error) {
 	path := base
 	for number := 2; ; number++ {
-		if _, err := os.Lstat(path); err != nil {
-			return path
+		if exists, err := vfs.Exists(vfs.OS, path); !exists {
+			return path, err
 		}
 		path = fmt.Sprintf("%s.%d", base, number)
 	}

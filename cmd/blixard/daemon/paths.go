@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 const (
@@ -113,7 +114,14 @@ func VMDirs(runDir string) []string {
 
 // hasLiveVMs reports whether a VM in a run directory may still be running.
 func hasLiveVMs(runDir string) bool {
-	return slices.ContainsFunc(VMDirs(runDir), func(dir string) bool { return !shimclient.Dead(dir) })
+	isAlive := func(dir string) bool { return !shimclient.Dead(dir) }
+	hasLiveVM := func(host string) bool {
+		dirs, err := hostfs.List(filepath.Join(host, "v"))
+		return err != nil || slices.ContainsFunc(dirs, isAlive)
+	}
+
+	hosts, err := hostfs.List(runDir)
+	return err != nil || slices.ContainsFunc(hosts, hasLiveVM)
 }
 
 // KillBlockServers kills the block servers below runDir, as a loss of power would.

@@ -205,6 +205,9 @@ func (d *daemon) borrowPort(advertise, server string) (restore func(), err error
 	}
 
 	oldContent, err := os.ReadFile(d.addressFile())
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return func() {}, fmt.Errorf("read the node's address: %w", err)
+	}
 	hadFile := err == nil
 	restore = func() {
 		d.closePort()

@@ -19,7 +19,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -252,7 +251,7 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 // A VM that has started before the backups were enabled is paused for a copy, until its next start.
 func TestBackupUnderCloudHypervisor(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	if os.Geteuid() != 0 || !hostfs.Exists("/dev/fuse") || !hostfs.Exists("/dev/kvm") {
+	if os.Geteuid() != 0 || !fileExists("/dev/fuse") || !fileExists("/dev/kvm") {
 		t.Skip("needs root, FUSE, and /dev/kvm for --kvm yes")
 	}
 	t.Parallel()

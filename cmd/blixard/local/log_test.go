@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 func TestOnlyALargeLogIsRotated(t *testing.T) {
@@ -17,8 +16,13 @@ func TestOnlyALargeLogIsRotated(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if hostfs.Exists(node.LogFile+".1") != isRotated || hostfs.Exists(node.LogFile) == isRotated {
+		if fileExists(node.LogFile+".1") != isRotated || fileExists(node.LogFile) == isRotated {
 			t.Errorf("a log of %d bytes is rotated: %t", size, !isRotated)
 		}
 	}
+}
+
+func fileExists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

@@ -8,6 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // This file has the records that the cluster would keep, and the requests that only change them.
@@ -19,7 +20,8 @@ type vm struct {
 	uid     string
 	host    *host
 	volumes []*volume
-	guest   *guest // nil while none runs
+	guest   *guest  // nil while none runs
+	runner  *runner // nil unless this is a NixOS VM
 
 	hasRun    bool // on its present host, whose record of the VM then lists the volumes
 	snapshots []*snapshot
@@ -32,6 +34,7 @@ type volume struct {
 	desired  *logv1.DesiredVolume
 	data     markers
 	openedIn *logv1.Incarnation // the epoch at the last start of a guest
+	inImage  *markers           // of a file that is to become the volume, or nil
 
 	isLost     bool    // a fault has destroyed the file
 	removedAt  uint64  // the index of the request to remove the file
@@ -92,20 +95,35 @@ func (t *trial) addVolume(vm *vm, sizeMiB uint64) *volume {
 	return v
 }
 
-// createVM creates a VM with an own disk, a named volume, or both.
+// addOwnDisk gives a VM a disk of its own.
+func (t *trial) addOwnDisk(vm *vm, name string, sizeMiB uint64) *volume {
+	v := t.addVolume(vm, sizeMiB)
+	v.desired.Name = "vm" + vm.uid + "." + name
+	v.desired.Owner = vm.uid
+	v.desired.Disk = name
+	v.desired.Written = true // only a start creates the file
+	return v
+}
+
+// createVM creates a NixOS VM, or a VM with an own disk, a named volume, or both.
 func (t *trial) createVM() {
-	vm := t.addVM(chance.Pick(t.Random, t.hosts[:]...))
+	h := chance.Pick(t.Random, t.hosts[:]...)
+	defer h.maySendLists()
+	if t.Random.IntN(3) == 0 {
+		t.createNixVM(h)
+		return
+	}
+
+	vm := t.addVM(h)
 	kinds := chance.Pick(t.Random, []bool{true}, []bool{false}, []bool{true, false}, []bool{true, false})
 	for _, isOwn := range kinds {
-		desired := t.addVolume(vm, chance.Pick[uint64](t.Random, 2, 2, 64)).desired
+		sizeMiB := chance.Pick[uint64](t.Random, 2, 2, 64)
 		if isOwn {
-			desired.Name = "vm" + vm.uid + ".own"
-			desired.Owner = vm.uid
-			desired.Disk = "own"
-			desired.Written = true // only a start creates the file
+			t.addOwnDisk(vm, "own", sizeMiB)
+		} else {
+			t.addVolume(vm, sizeMiB)
 		}
 	}
-	vm.host.maySendLists()
 }
 
 func (t *trial) grow(vm *vm) {
@@ -156,10 +174,13 @@ func (t *trial) forgetVM(vm *vm) {
 
 // dropVM ends the guest and the record of a VM, and reports whether it could.
 func (t *trial) dropVM(vm *vm) bool {
-	if vm.revert != nil || vm.isArriving() {
+	if vm.revert != nil || vm.isArriving() || vm.hasImageWithoutVolume() {
 		return false
 	}
 	t.stop(vm)
+	if vm.runner != nil && vm.host.call("remove the VM", func(store *storage.Store) error { return t.unlinkImages(store, vm) }) != nil {
+		return false
+	}
 	t.vms = without(t.vms, vm)
 	return true
 }
@@ -210,6 +231,7 @@ func (t *trial) readInventory(h *host, inventory *logv1.VolumeInventory) {
 func (t *trial) confirm(v *volume) {
 	v.desired.Created = true
 	v.desired.Written = false
+	v.noteImageTaken()
 	t.releaseAttached(v)
 	if source := v.supersedes; source != nil {
 		v.supersedes = nil

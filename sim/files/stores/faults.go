@@ -34,6 +34,11 @@ func (t *trial) drawFaults(process *strictfs.Process) strictfs.Faults {
 	if chance.Occurs(t.Random, t.rates.kill) {
 		faults.KillAt = process.Steps + 1 + t.Random.IntN(chance.Pick(t.Random, 8, 20, 60))
 	}
+
+	// Most harm needs one failed call, after which all others succeed.
+	if chance.Occurs(t.Random, t.rates.callFails) {
+		faults.FailCallAt = process.Calls + 1 + t.Random.IntN(chance.Pick(t.Random, 4, 15, 60))
+	}
 	return faults
 }
 

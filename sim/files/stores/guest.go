@@ -1,7 +1,6 @@
 package stores
 
 import (
-	"context"
 	"errors"
 	"path/filepath"
 
@@ -32,9 +31,13 @@ func (vm *vm) endGuest() {
 }
 
 func (t *trial) start(vm *vm) {
-	if !vm.isRunning() && t.tryStart(vm) == nil {
-		t.write(vm)
+	if vm.isRunning() || t.tryStart(vm) != nil {
+		return
 	}
+	if vm.runner != nil {
+		t.runRunner(vm)
+	}
+	t.write(vm)
 }
 
 func (t *trial) tryStart(vm *vm) error {
@@ -42,7 +45,7 @@ func (t *trial) tryStart(vm *vm) error {
 	err := vm.host.call("start the VM "+vm.uid, func(store *storage.Store) (err error) {
 		disks, err = t.prepareVolumes(store, vm)
 		if err != nil {
-			release(store, vm)
+			t.release(store, vm)
 		}
 		return err
 	})
@@ -53,6 +56,7 @@ func (t *trial) tryStart(vm *vm) error {
 	vm.hasRun = true
 	for _, v := range vm.volumes {
 		t.releaseAttached(v)
+		v.noteImageTaken()
 		v.openedIn = v.desired.Epoch
 	}
 	if err := t.spawnGuest(vm, disks); err != nil {
@@ -65,6 +69,9 @@ func (t *trial) tryStart(vm *vm) error {
 }
 
 func (t *trial) prepareVolumes(store *storage.Store, vm *vm) ([]storage.Disk, error) {
+	if err := t.unlinkImages(store, vm); err != nil {
+		return nil, err
+	}
 	if err := store.Volumes.SettleRevert(vm.uid); err != nil {
 		return nil, err
 	}
@@ -74,20 +81,23 @@ func (t *trial) prepareVolumes(store *storage.Store, vm *vm) ([]storage.Disk, er
 	}
 
 	assignment := vm.assignment()
-	for _, mount := range assignment.Volumes {
+	for i, mount := range assignment.Volumes {
 		if err := store.Volumes.CheckNotLost(mount.Volume); err != nil {
 			return nil, err
 		}
 		if mount.Volume.Owner == "" {
 			continue
 		}
-		if err := store.Volumes.Create(mount.Volume, storage.FillBlank(context.Background(), mount.Volume)); err != nil {
+		if err := createOwnDisk(store, vm, i); err != nil {
 			return nil, err
 		}
 	}
 
 	disks, err := store.Volumes.Acquire(vm.uid, assignment.Volumes)
-	if err != nil || !isReverting {
+	if err != nil {
+		return nil, err
+	}
+	if err := t.linkImages(store, vm); err != nil || !isReverting {
 		return disks, err
 	}
 	return disks, t.commitRevert(store, vm)
@@ -100,7 +110,7 @@ func (t *trial) spawnGuest(vm *vm, disks []storage.Disk) error {
 		if _, err := storage.LockDir(g.process, filepath.Dir(disk.Path)); err != nil {
 			return err
 		}
-		file, err := g.process.Open(disk.Path, 0)
+		file, err := vm.openImage(g.process, disk)
 		if err != nil {
 			return err
 		}
@@ -145,14 +155,16 @@ func (t *trial) stop(vm *vm) {
 
 	if vm.host.daemon != nil {
 		_ = vm.host.call("release the volumes", func(store *storage.Store) error {
-			release(store, vm)
+			t.release(store, vm)
 			return nil
 		})
 	}
 }
 
-func release(store *storage.Store, vm *vm) {
-	_ = store.Volumes.SettleRevert(vm.uid) // the next start repeats the call
+func (t *trial) release(store *storage.Store, vm *vm) {
+	// The next start repeats both calls.
+	_ = t.unlinkImages(store, vm)
+	_ = store.Volumes.SettleRevert(vm.uid)
 	if store.Volumes.Release(vm.uid) {
 		store.Volumes.ApplyPending()
 	}
@@ -165,23 +177,27 @@ func (t *trial) adopt(vm *vm) {
 		open[i].Created = vm.hasRun
 	}
 	vm.host.store.Volumes.Remember(open)
-	if vm.guest == nil {
-		return
-	}
 
-	vm.guest.isUnknown = vm.guest.isUnknown || t.Random.IntN(8) == 0
-	if vm.guest.isUnknown {
+	if vm.isRunning() && t.Random.IntN(8) == 0 {
 		t.Tracef("the daemon overlooks the guest of the VM %s", vm.uid)
 		t.CountEvent("FileGuestUnknown")
+		vm.guest.isUnknown = true
+	}
+	if !vm.isRunning() {
+		_ = t.unlinkImages(vm.host.store, vm) // the next start repeats the call
 		return
 	}
 	vm.host.store.Volumes.Adopt(vm.uid, open)
+	_ = settleImages(vm.host.store, vm) // the next backup or the end of the guest repeats the call
 }
 
 // loseVolume destroys the file of a stopped VM. Only a revert may then bring a guest up.
 func (t *trial) loseVolume(vm *vm) {
 	v := chance.Pick(t.Random, vm.volumes...)
 	if vm.guest != nil || vm.revert != nil || vm.isArriving() || !v.desired.Created {
+		return
+	}
+	if vm.runner != nil && vm.runner.mayHaveLinks { // the file may have another name, or other data
 		return
 	}
 

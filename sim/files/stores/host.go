@@ -137,9 +137,13 @@ func (h *host) recover() error {
 		_ = h.store.Volumes.SettleRevert(entry.Name) // the next start of the VM repeats the call
 	}
 	for _, vm := range h.t.vms {
-		if vm.host == h {
-			h.t.adopt(vm)
+		if vm.host != h {
+			continue
 		}
+		if err := vm.readLinks(); err != nil {
+			return err
+		}
+		h.t.adopt(vm)
 	}
 
 	inventory, err := h.store.Volumes.Inventory()

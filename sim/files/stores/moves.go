@@ -31,7 +31,7 @@ func (t *trial) beginMove(vm *vm) *move {
 	hasOlderCopy := slices.ContainsFunc(t.volumes, func(old *volume) bool {
 		return old.host == m.target && slices.ContainsFunc(vm.volumes, func(v *volume) bool { return v.uid() == old.uid() })
 	})
-	if vm.revert != nil || vm.isArriving() || hasOlderCopy {
+	if vm.revert != nil || vm.isArriving() || vm.hasImageWithoutVolume() || hasOlderCopy {
 		return nil
 	}
 
@@ -82,6 +82,9 @@ func (t *trial) endMove(m *move, err error) {
 	m.vm.volumes = m.arriving
 	m.vm.snapshots = nil
 	m.vm.hasRun = false
+	if m.vm.runner != nil {
+		m.vm.runner.stray = nil // the file stays on the source
+	}
 	m.target.maySendLists()
 }
 
@@ -98,6 +101,9 @@ func (t *trial) copyOffline(m *move) error {
 	source := m.vm.host
 	var leaving []storage.OpenVolume
 	err := source.call("hand the volumes over", func(store *storage.Store) (err error) {
+		if err := t.unlinkImages(store, m.vm); err != nil {
+			return err
+		}
 		if err := store.Volumes.SettleRevert(m.vm.uid); err != nil {
 			return err
 		}
@@ -129,7 +135,7 @@ func (t *trial) copyOffline(m *move) error {
 
 // moveLive has the calls of a live migration, whose guest ends soon after it.
 func (t *trial) moveLive(vm *vm) {
-	if !vm.isRunning() {
+	if !vm.isRunning() || vm.runner != nil {
 		return
 	}
 	m := t.beginMove(vm)
@@ -145,7 +151,7 @@ func (t *trial) moveLive(vm *vm) {
 		if vm.host == m.target {
 			err = store.Volumes.Claim(vm.assignment().Volumes)
 		}
-		release(store, vm)
+		t.release(store, vm)
 		return err
 	})
 }

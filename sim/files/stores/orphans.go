@@ -82,6 +82,9 @@ func (t *trial) pickOrphan(h *host) (disk *logv1.OrphanedDisk, holds []*retiredD
 	}
 
 	found, isReadable := h.readPath(disk.Path)
+	if t.isStray(found) {
+		return nil, nil
+	}
 	for _, r := range t.retired {
 		if isReadable && r.host == h && r.data.permits(found) {
 			holds = append(holds, r)

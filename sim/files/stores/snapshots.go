@@ -12,6 +12,7 @@ import (
 type snapshot struct {
 	uid  string
 	data []markers // by volume of the VM
+	sum  string    // as the host has reported it
 }
 
 // revert is the request to start a VM from a snapshot.
@@ -44,19 +45,46 @@ func (t *trial) takeSnapshot(vm *vm) {
 		s.data = append(s.data, exactly(readMarkers(file)))
 	}
 
-	h := vm.host
-	err := h.call("take the snapshot "+s.uid, func(store *storage.Store) error {
-		_, err := store.Snapshots.Create(context.Background(), s.uid, func(ctx context.Context, dir string) error {
-			if err := store.Volumes.SaveDisks(ctx, dir, storage.VolumesOf(vm.assignment())); err != nil {
-				return err
-			}
-			return new(storage.Manifest).Finalize(ctx, h.daemon, dir)
-		})
-		return err
-	})
-	if err == nil {
+	if sum, err := vm.requestSnapshot(s.uid); err == nil {
+		s.sum = sum
 		vm.snapshots = append(vm.snapshots, s)
 	}
+}
+
+// repeatSnapshot repeats a request that has succeeded, as a new daemon does.
+func (t *trial) repeatSnapshot(vm *vm) {
+	t.write(vm)
+	for _, s := range vm.snapshots {
+		if sum, err := vm.requestSnapshot(s.uid); err == nil && sum != s.sum {
+			t.Failf(Intact, "a repeated request has replaced the snapshot %s", s.uid)
+		}
+	}
+}
+
+// requestSnapshot returns the checksum that the host reports for a snapshot.
+func (vm *vm) requestSnapshot(uid string) (string, error) {
+	var summary *logv1.SnapshotImage
+	err := vm.host.call("take the snapshot "+uid, func(store *storage.Store) (err error) {
+		summary, err = createSnapshot(store, vm, uid)
+		return err
+	})
+	return summary.GetSha256(), err
+}
+
+func createSnapshot(store *storage.Store, vm *vm, uid string) (*logv1.SnapshotImage, error) {
+	if existing, err := store.Snapshots.Find(uid); existing != nil || err != nil {
+		return existing, err
+	}
+	if err := prepareCapture(store, vm); err != nil {
+		return nil, err
+	}
+
+	return store.Snapshots.Create(context.Background(), uid, func(ctx context.Context, dir string) error {
+		if err := store.Volumes.SaveDisks(ctx, dir, storage.VolumesOf(vm.assignment())); err != nil {
+			return err
+		}
+		return new(storage.Manifest).Finalize(ctx, vm.host.daemon, dir)
+	})
 }
 
 func (t *trial) deleteSnapshot(vm *vm) {

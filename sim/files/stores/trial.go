@@ -2,7 +2,7 @@
 //
 // A trial plays the users, the cluster, the executors and the guests. It creates, starts, grows, reverts, moves and deletes
 // volumes, and guests write a new number, a marker, into them. During any step the daemon may be killed, the power may fail, the
-// disk may be full, and single calls may fail. Guests outlive their daemon.
+// disk may be full, and single calls may fail. Guests outlive their daemon. Some VMs have a Nix runner (runners.go).
 //
 // The judge (judge.go) does not predict the result of any step. It checks that no flushed marker is lost, and that no guest
 // finds an older one.
@@ -70,6 +70,9 @@ var steps = []step{
 	{1, (*trial).deleteOrphan},
 	{5, (*trial).tick},
 	{1, (*trial).fillDisk},
+	{2, (*trial).renameToImage},
+	{1, (*trial).backUp},
+	{2, (*trial).repeatSnapshot},
 }
 
 // Run runs one trial.

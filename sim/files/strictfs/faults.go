@@ -20,6 +20,8 @@ type Faults struct {
 	// SyncFails and ReadFails are the probabilities of EIO. CallFails is that for each call that names a path, describes a
 	// file or tests a lock. Such a call then has no effect.
 	SyncFails, ReadFails, CallFails float64
+	// FailCallAt is the number of such a call that fails in any case, from 1.
+	FailCallAt int
 
 	// HasNoHoles makes PunchHole return EOPNOTSUPP, as Reflink does without HasReflinks.
 	HasNoHoles, HasReflinks bool
@@ -65,9 +67,15 @@ func (p *Process) fails(fault string, probability float64) bool {
 	return true
 }
 
-// call returns EIO if Faults.CallFails strikes.
+// call returns EIO if Faults.CallFails or Faults.FailCallAt strikes.
 func (p *Process) call(operation, path string) error {
-	if !p.fails("FileCallFails", p.Faults.CallFails) {
+	p.Calls++
+	probability := p.Faults.CallFails
+	if p.Calls == p.Faults.FailCallAt {
+		probability = 1
+	}
+
+	if !p.fails("FileCallFails", probability) {
 		return nil
 	}
 	p.log("failed:", operation, path)

@@ -25,6 +25,8 @@ type Process struct {
 	Errors []string
 	// Steps counts the changes and syncs, as Faults.KillAt does.
 	Steps int
+	// Calls counts the calls that can fail, as Faults.FailCallAt does.
+	Calls int
 
 	disk  *Disk
 	trace func(line string)

@@ -9,8 +9,8 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // The exit codes with which Firecracker rejects its input before it starts a guest.
@@ -81,8 +81,10 @@ func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
 	if exit.Reason != vocab.Exited {
 		return exit
 	}
-	hasProgram := hostfs.Exists(filepath.Join(a.dir.Run, driver.ExitLog))
-	if !hasProgram {
+
+	// An error must not turn the failure of a program into a clean exit.
+	hasProgram, err := vfs.Exists(vfs.OS, filepath.Join(a.dir.Run, driver.ExitLog))
+	if !hasProgram && err == nil {
 		return exit
 	}
 

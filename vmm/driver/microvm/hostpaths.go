@@ -15,10 +15,10 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // allowedShares returns the shares of a runner, or an error if this host does not allow one. A module or
@@ -82,17 +82,27 @@ func (d *Driver) createDirectories(dir driver.Dir, shares []nix.Share, spec *bli
 
 // createHostDirectory creates a directory if it is missing, and if an allowed directory contains it.
 func (d *Driver) createHostDirectory(dir string) error {
-	if hostfs.Exists(dir) || bootspec.Within(dir, []string{"/dev"}) {
+	if bootspec.Within(dir, []string{"/dev"}) {
 		return nil
 	}
 	i := slices.IndexFunc(d.Allowed, func(allowed string) bool { return bootspec.Within(dir, []string{allowed}) })
 	if i < 0 {
 		return nil
 	}
+	if exists, err := vfs.Exists(vfs.OS, dir); exists || err != nil {
+		return err
+	}
 
 	// The allowed directory may be missing too, so begin at its nearest existing ancestor.
 	base := filepath.Clean(d.Allowed[i])
-	for !hostfs.Exists(base) {
+	for {
+		exists, err := vfs.Exists(vfs.OS, base)
+		if err != nil {
+			return err
+		}
+		if exists {
+			break
+		}
 		base = filepath.Dir(base)
 	}
 	name, err := filepath.Rel(base, dir)

@@ -16,11 +16,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/artifact"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Driver starts microvm.nix runners.
@@ -214,7 +214,8 @@ func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps
 	}
 
 	for _, name := range []string{"tap-up", "macvtap-up"} {
-		if path := filepath.Join(runner, "bin", name); hostfs.Exists(path) {
+		path := filepath.Join(runner, "bin", name)
+		if exists, err := vfs.Exists(vfs.OS, path); exists || err != nil { // the shim reports a program that can't run
 			steps.Before = append(steps.Before, []string{path})
 		}
 	}
@@ -231,8 +232,13 @@ func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps
 }
 
 func checkBridgeHelper(runner string) error {
-	if nix.UsesBridgeHelper(runner) && !hostfs.Exists(nix.BridgeHelper) {
+	if !nix.UsesBridgeHelper(runner) {
+		return nil
+	}
+
+	exists, err := vfs.Exists(vfs.OS, nix.BridgeHelper)
+	if !exists && err == nil {
 		return errors.New(`an interface of the type "bridge" requires ` + nix.BridgeHelper + ", which only NixOS hosts have: use the type \"tap\"")
 	}
-	return nil
+	return err
 }

@@ -112,8 +112,8 @@ func isOnTarget(dir driver.Dir, runner string, drive driver.Drive) bool {
 // checkNoOtherFiles returns an error if a directory volume has data outside of the named files. A live move copies only
 // drives, and the source deletes its volume afterwards.
 func checkNoOtherFiles(dir driver.Dir, names []string) error {
-	if !dir.HasDirectoryVolume() {
-		return nil
+	if isVolume, err := dir.HasDirectoryVolume(); !isVolume {
+		return err
 	}
 
 	return fs.WalkDir(os.DirFS(dir.WorkDir()), ".", func(name string, entry fs.DirEntry, err error) error {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -50,7 +51,7 @@ func runScript(ctx context.Context, dir driver.Dir, program string) error {
 
 	cmd := exec.CommandContext(ctx, program)
 	cmd.Dir = dir.WorkDir()
-	if !hostfs.Exists(cmd.Dir) {
+	if exists, _ := vfs.Exists(vfs.OS, cmd.Dir); !exists { // the scripts need no files, so an error does not matter
 		cmd.Dir = "/"
 	}
 	return runAs(cmd, nil)

@@ -15,8 +15,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
-// socketless is the monitor of a runner that has microvm.socket = null, and accepts no arguments from its host.
-type socketless struct {
+// Socketless is the monitor of a runner that has microvm.socket = null, and accepts no arguments from its host.
+type Socketless struct {
 	dir   driver.Dir
 	ready *time.Timer
 }
@@ -32,20 +32,26 @@ func lacksSocket(dir driver.Dir) bool {
 	return dir.IsRunner() && err != nil
 }
 
-func openSocketless(dir driver.Dir, onState func(driver.State)) socketless {
-	return socketless{dir: dir, ready: time.AfterFunc(assumeReadyAfter, func() { onState(driver.Running) })}
+func openSocketless(dir driver.Dir, onState func(driver.State)) Socketless {
+	return Socketless{dir: dir, ready: time.AfterFunc(assumeReadyAfter, func() { onState(driver.Running) })}
 }
 
 // RequestStop ends QEMU, because nothing can reach its power button.
-func (socketless) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
+func (Socketless) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
 	return vmShim.Kill(ctx, syscall.SIGTERM)
 }
 
-func (socketless) Pause(context.Context) error  { return errNoSocket }
-func (socketless) Resume(context.Context) error { return errNoSocket }
-func (mon socketless) Close()                   { mon.ready.Stop() }
+// Pause always fails.
+func (Socketless) Pause(context.Context) error { return errNoSocket }
 
-func (mon socketless) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+// Resume always fails.
+func (Socketless) Resume(context.Context) error { return errNoSocket }
+
+// Close cancels the report that the guest runs.
+func (mon Socketless) Close() { mon.ready.Stop() }
+
+// ClassifyExit interprets an exit without the events of QEMU.
+func (mon Socketless) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	if e.Signal != 0 && e.Signal == e.Asked {
 		return &vmm.Exit{Code: driver.SignalCode(e.Signal), Reason: vocab.Exited, Message: "QEMU was ended by the signal that asked it to stop"}
 	}

@@ -96,7 +96,7 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 		return err
 	}
 	if s.notePut(digest, size) {
-		return nil
+		return syncName(path)
 	}
 	defer s.notePut(digest, size)
 	if err := s.checkSpace(digest, size); err != nil {
@@ -108,6 +108,16 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 		return fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, shortDigest(digest), s.dir, err)
 	}
 	return err
+}
+
+// syncName makes the name of an artifact durable, and that of its directory. A killed daemon or a failed sync may have left
+// them only in the cache.
+func syncName(path string) error {
+	dir := filepath.Dir(path)
+	if err := errors.Join(durable.SyncDir(dir), durable.SyncDir(filepath.Dir(dir))); err != nil {
+		return fmt.Errorf("store artifact %s: %w", shortDigest(filepath.Base(path)), err)
+	}
+	return nil
 }
 
 // notePut reports whether an artifact is stored, and then protects it from Delete.
@@ -158,7 +168,7 @@ func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest str
 	if err := s.commitIfMissing(file, digest, size); err != nil {
 		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
-	return nil
+	return syncName(path)
 }
 
 // commitIfMissing gives a verified file its name, unless a concurrent Put was faster. That file must stay, because

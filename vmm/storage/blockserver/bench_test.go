@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -133,7 +132,7 @@ func startQEMUServer(b *testing.B) *guest {
 	check(b, g.server.Start())
 	b.Cleanup(func() { g.server.Process.Kill(); g.server.Wait() })
 
-	await(b, "the server is ready", func() bool { return hostfs.Exists(ready) })
+	await(b, "the server is ready", func() bool { return fileExists(ready) })
 	g.connect(socket)
 	return g
 }
@@ -173,4 +172,9 @@ func delaySyncs(b *testing.B, delay time.Duration) *testtier.SlowSyncs {
 	syncs := testtier.WatchSyncs(b)
 	b.Cleanup(syncs.Delay(delay))
 	return syncs
+}
+
+func fileExists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

@@ -11,9 +11,13 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// IsAnyRunning reports whether a block server has its control socket in dir.
+// IsAnyRunning reports whether a block server has its control socket in dir, or the directory can't be read.
 func IsAnyRunning(dir string) bool {
-	entries, _ := os.ReadDir(dir) // the directory may not exist
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return !errors.Is(err, os.ErrNotExist)
+	}
+
 	for _, entry := range entries {
 		conn, err := dialControl(filepath.Join(dir, entry.Name()))
 		if err == nil {

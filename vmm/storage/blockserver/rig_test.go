@@ -23,7 +23,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 	"github.com/blixard/blixard/vmm/storage/blockserver/nbd"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -282,12 +281,12 @@ func (r *rig) startServer(isFile bool) (g *guest, path string) {
 		g.server.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	}
 	err := g.server.Start()
-	if steps.PrivateMounts && (errors.Is(err, syscall.EPERM) || !hostfs.Exists(fusedisk.Device)) {
+	if steps.PrivateMounts && (errors.Is(err, syscall.EPERM) || !fileExists(fusedisk.Device)) {
 		r.t.Skip("this machine can't mount FUSE file systems")
 	}
 	check(r.t, err)
 	r.t.Cleanup(func() { g.server.Process.Kill(); g.server.Wait() })
-	await(r.t, "the control socket", func() bool { return hostfs.Exists(steps.Sockets[0]) })
+	await(r.t, "the control socket", func() bool { return fileExists(steps.Sockets[0]) })
 	return g, path
 }
 

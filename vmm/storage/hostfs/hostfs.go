@@ -8,14 +8,31 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/blixard/blixard/vmm/durable"
 )
 
-// Exists reports whether path exists. A dangling symlink does.
-func Exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
+// List returns the paths in a directory, which may be missing. Unlike filepath.Glob, it reports a directory that can't be read.
+func List(dir string) (paths []string, _ error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
+		return nil, err
+	}
+
+	for _, entry := range entries {
+		paths = append(paths, filepath.Join(dir, entry.Name()))
+	}
+	return paths, nil
+}
+
+// LinkTarget returns the target of a symbolic link, or "" if the path is missing or is something else.
+func LinkTarget(path string) (string, error) {
+	target, err := os.Readlink(path)
+	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.EINVAL) {
+		return "", nil
+	}
+	return target, err
 }
 
 // IsWithin reports whether path is dir, or below it. Both must be clean.

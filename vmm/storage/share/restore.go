@@ -227,8 +227,12 @@ func (s Share) Swap(id uint64, keptSuffix string) error {
 		}
 
 		if exists {
-			if _, err := parent.Lstat(kept); err == nil || filepath.Base(kept) != kept {
+			_, err := parent.Lstat(kept)
+			if err == nil || filepath.Base(kept) != kept {
 				return fmt.Errorf("the present data can't be kept as %.200q", kept)
+			}
+			if !errors.Is(err, fs.ErrNotExist) { // the rename would replace a file
+				return err
 			}
 			if err := parent.Rename(name, kept); err != nil {
 				return err

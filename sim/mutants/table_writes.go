@@ -3,6 +3,7 @@ package mutants
 import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/files"
+	"github.com/blixard/blixard/sim/files/stores"
 )
 
 // writeBugs each break one of the rules that keep an acknowledged write.
@@ -42,6 +43,30 @@ var writeBugs = []Mutant{
 	{
 		Name: "MergeDropsRegions", What: "a crowded activity log loses regions when it doubles their size",
 		Caught: []string{files.Marked}, Harder: onBlockFiles,
+	},
+	{
+		Name: "FoundNamesTrusted", What: "a daemon does not sync the names that its killed predecessor has left",
+		Caught: []string{stores.Kept, stores.Newest, stores.Labelled, stores.Intact, stores.Recovers}, Harder: onStorage,
+	},
+	{
+		Name: "InterruptedOrphanDiscarded", What: "a daemon deletes a disk whose move to the trash was interrupted",
+		Caught: []string{stores.Kept}, Harder: onStorage,
+	},
+	{
+		Name: "RevertComparesSizes", What: "a revert keeps a file that has the size of the snapshot's",
+		Caught: []string{stores.Newest}, Harder: onStorage,
+	},
+	{
+		Name: "EpochNotLabelled", What: "the label of a volume keeps its first epoch",
+		Caught: []string{stores.Labelled}, Harder: onStorage,
+	},
+	{
+		Name: "SnapshotNotSynced", What: "a snapshot is reported without a sync of its files",
+		Caught: []string{stores.Intact}, Harder: onStorage,
+	},
+	{
+		Name: "ImageReplacedAnyTime", What: "a file that a user renames to a running VM's image replaces the volume",
+		Caught: []string{stores.Newest, stores.Kept}, Harder: onStorage,
 	},
 	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "SyncCoversLaterWrites", What: "a sync answers the flushes that have arrived while it ran", Caught: losesWrites, Harder: sim.Copies},

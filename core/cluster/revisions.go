@@ -187,7 +187,9 @@ func (tx *tx) reviseResult(resp *logv1.Response) {
 	if vm := tx.VMByUID(resp.GetVm().GetUid()); vm != nil {
 		resp.Result = &logv1.Response_Vm{Vm: vm}
 	}
-	if volume := tx.VolumeByUID(resp.GetVolume().GetUid()); volume != nil {
+
+	// A deletion may continue under another name, which its user has never seen.
+	if volume := tx.VolumeByUID(resp.GetVolume().GetUid()); volume != nil && volume.Name == resp.GetVolume().Name {
 		resp.Result = &logv1.Response_Volume{Volume: volume}
 	}
 }

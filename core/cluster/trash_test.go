@@ -80,6 +80,16 @@ func TestHostThatIsDownDoesNotBlockTheNameOfADeletedVolume(t *testing.T) {
 	}
 }
 
+func TestDeletionThatReleasesTheNameAtOnceAnswersWithThatName(t *testing.T) {
+	s := unusedCopiesScene(t)
+	s.suspect("ant", true)
+	s.suspect("bee", true)
+
+	answer := s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+	wantEqual(t, s.Volume("data") == nil, true)
+	wantFields(t, answer.GetVolume(), fields{"Name": "data", "ChangeRevision": answer.Revision})
+}
+
 func TestPlannedDeletionsHaveOnlyWhatTheRequestDeletes(t *testing.T) {
 	s := copiesScene(t)
 	planned := func(withVolumes bool) (names []string) {

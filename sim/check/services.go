@@ -365,7 +365,7 @@ func (ck *servicesChecker) mayHaveHadClients(attempt attemptInGuest, spec *blixa
 
 	guest := attempt.guest
 	stop := ck.stops[attempt]
-	wasServing := stop.wasUp && !guest.Paused && guest.FailedProbes == 0
+	wasServing := stop.wasUp && !guest.Paused && !guest.HasLeft && guest.FailedProbes == 0
 	if c := guest.Container(attempt.container); c != nil {
 		wasServing = wasServing && c.Ready && !c.AskedToStop && c.FailedProbes == 0
 	}

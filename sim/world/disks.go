@@ -133,7 +133,7 @@ func (d *Daemon) mountVolume(dir *Dir, c *logv1.VolumeConfig) string {
 // flushDisks writes the data of a guest that exits, or is about to be suspended or handed over, to its volumes.
 func (g *Guest) flushDisks() {
 	hasRun := !g.AwaitsResume && g.Incoming == 0 && !g.awaitsTemplate
-	if !hasRun || g.hasLeft || g.Suspended {
+	if !hasRun || g.HasLeft || g.Suspended {
 		return
 	}
 

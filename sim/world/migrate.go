@@ -70,15 +70,15 @@ const noDisks = -1
 func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate }
 
 // isStopped reports whether the hypervisor has the memory of a guest, and waits for a request to resume it.
-func (g *Guest) isStopped() bool { return g.Paused || g.hasLeft || g.Incoming == vmm.Loaded }
+func (g *Guest) isStopped() bool { return g.Paused || g.HasLeft || g.Incoming == vmm.Loaded }
 
 // resumeByMonitor continues a stopped guest, whichever host it belongs to.
 func (g *Guest) resumeByMonitor() {
 	if g.Incoming == vmm.Loaded {
 		g.arrive()
 	}
-	if g.hasLeft {
-		g.hasLeft = false
+	if g.HasLeft {
+		g.HasLeft = false
 		g.resumeHalted()
 	}
 	g.Resume()
@@ -510,7 +510,7 @@ func (g *Guest) handOver(stream *Transfer) bool {
 // leave ends the transfer of a guest that the target has completely.
 func (g *Guest) leave() {
 	g.flushDisks()
-	g.hasLeft = true
+	g.HasLeft = true
 	g.Outgoing = nil
 }
 

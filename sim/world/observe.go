@@ -123,10 +123,13 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 func (m *Machine) reportAlive(dir *Dir) vmm.Report {
 	var report vmm.Report
 	switch {
-	case dir.isCutOff || (dir.Incoming && dir.isUnexamined):
+	case dir.Incoming && dir.isUnexamined:
 		report = dir.ReportAlive(vmrecord.Guest{})
 	case dir.Guest == nil:
 		report = dir.ReportAlive(vmrecord.Guest{Incoming: dir.incomingState})
+	case dir.isCutOff:
+		report = dir.ReportAlive(vmrecord.Guest{})
+		report.Boot = dir.Guest.recordedBoot
 	default:
 		report = dir.ReportAlive(dir.Guest.monitorState())
 		dir.Guest.describe(&report)

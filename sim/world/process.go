@@ -192,7 +192,7 @@ type Guest struct {
 	MigratedIn bool      // it was started by Receive
 	Halted     bool      // stopped for the last piece of a migration
 	haltedAt   int64
-	hasLeft    bool // the target of that migration may run it
+	HasLeft    bool // the target of that migration may run it
 	Outgoing   *Transfer
 }
 

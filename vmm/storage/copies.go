@@ -316,8 +316,8 @@ func (v *Volumes) guestsOf(vm string) (guests []*guestServer) {
 }
 
 // reportCopy adds the key of a replicated volume, its fault, and the state of its block server to a report with a label.
-func (v *Volumes) reportCopy(report *logv1.VolumeReport) {
-	key, err := blockserver.ReadPublicKey(v.sys, v.dirOf(report.Uid))
+func (v *Volumes) reportCopy(report *logv1.VolumeReport, keys *blockserver.KeyCache) {
+	key, err := keys.ReadPublicKey(v.sys, v.dirOf(report.Uid))
 	if err != nil {
 		keepFirstError(report, err)
 	} else if report.Label != nil {

@@ -55,7 +55,11 @@ func (s *syncedSystem) SyncDir(dir string) error {
 // settle syncs the directories that are owed at or above a path.
 func (s *syncedSystem) settle(path string) error {
 	s.mu.Lock()
-	dirs := slices.Sorted(maps.Keys(s.owed))
+	var dirs []string
+	if len(s.owed) > 0 { // each call of the file system gets here, and usually nothing is owed
+		dirs = slices.Sorted(maps.Keys(s.owed))
+	}
+
 	s.mu.Unlock()
 
 	for _, dir := range dirs {

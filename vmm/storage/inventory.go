@@ -25,6 +25,7 @@ type listedVolume struct {
 	report       *logv1.VolumeReport // never modified, because inventories share it
 	fileBytes    int64               // see Volumes.fileBytes
 	isReplicated bool
+	keys         blockserver.KeyCache
 }
 
 // Inventory reads and returns all local volumes, and those that could not be created.
@@ -171,15 +172,16 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 		report.Label = replica.ForReport(label)
 	}
 
+	keys := v.listed[uid].keys
 	if isReplicated {
-		v.reportCopy(report)
+		v.reportCopy(report, &keys)
 	}
 	if v.desired[uid] == nil && !v.isOpen(uid) {
 		report.WriteTime = modTime(v.sys, v.DiskPath(uid))
 	}
 
 	report.Error = strings.ToValidUTF8(report.Error, "?") // as protobuf requires
-	return listedVolume{report: report, fileBytes: fileBytes, isReplicated: isReplicated}
+	return listedVolume{report: report, fileBytes: fileBytes, isReplicated: isReplicated, keys: keys}
 }
 
 // keepFirstError stores err in a report, unless that has an error already.

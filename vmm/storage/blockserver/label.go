@@ -9,6 +9,7 @@ import (
 	"hash/crc32"
 	"io"
 	"path/filepath"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -80,8 +81,13 @@ type slots struct {
 	isIntact bool             // each slot is valid, and equal to its twin
 }
 
+// labelBuffers has the buffers of readSlots, because each operation on a volume reads its label several times.
+var labelBuffers = sync.Pool{New: func() any { return new([2 * pairBytes]byte) }}
+
 func readSlots(file io.ReaderAt) (slots, error) {
-	var content [2 * pairBytes]byte
+	content := labelBuffers.Get().(*[2 * pairBytes]byte)
+	defer labelBuffers.Put(content)
+
 	_, err := file.ReadAt(content[:], 0)
 	if errors.Is(err, io.EOF) {
 		return slots{}, errLabelDamaged
@@ -238,14 +244,33 @@ func ReadLabel(fsys vfs.FS, dir string) (*logv1.CopyLabel, error) {
 
 // ReadPublicKey returns the key with which the copy in a directory accepts streams.
 func ReadPublicKey(fsys vfs.FS, dir string) (ed25519.PublicKey, error) {
-	key, err := readKey(fsys, dir)
+	return new(KeyCache).ReadPublicKey(fsys, dir)
+}
+
+// KeyCache has the last key of a copy, because deriving it takes longer than reading all other files of the copy.
+type KeyCache struct{ key ed25519.PrivateKey }
+
+// ReadPublicKey is like the function of that name, and derives the key only after a change of its file.
+func (c *KeyCache) ReadPublicKey(fsys vfs.FS, dir string) (ed25519.PublicKey, error) {
+	seed, err := readSeed(fsys, dir)
 	if err != nil {
 		return nil, err
 	}
-	return key.Public().(ed25519.PublicKey), nil
+	if c.key == nil || !bytes.Equal(c.key.Seed(), seed) {
+		c.key = ed25519.NewKeyFromSeed(seed)
+	}
+	return c.key.Public().(ed25519.PublicKey), nil
 }
 
 func readKey(fsys vfs.FS, dir string) (ed25519.PrivateKey, error) {
+	seed, err := readSeed(fsys, dir)
+	if err != nil {
+		return nil, err
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}
+
+func readSeed(fsys vfs.FS, dir string) ([]byte, error) {
 	path := filepath.Join(dir, keyFile)
 	seed, err := vfs.ReadFile(fsys, path, 2*ed25519.SeedSize)
 	if err != nil {
@@ -254,5 +279,5 @@ func readKey(fsys vfs.FS, dir string) (ed25519.PrivateKey, error) {
 	if len(seed) != ed25519.SeedSize {
 		return nil, fmt.Errorf("%s is not a key; if you delete the file, Blixard writes a new one", path)
 	}
-	return ed25519.NewKeyFromSeed(seed), nil
+	return seed, nil
 }

@@ -38,6 +38,10 @@ type System interface {
 	Format(ctx context.Context, file vfs.File, size int64) error
 	// Reclaim makes the daemon's user the owner of an unused disk image.
 	Reclaim(path string) error
+
+	// SendDirectory and ReceiveDirectory copy a directory with its owners, links and attributes, as the functions of those names do.
+	SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, verify func() error) error
+	ReceiveDirectory(dir string, r io.Reader, runner *NixDirectory) error
 }
 
 // Linux is the System of a real host.
@@ -71,6 +75,14 @@ func (linux) ForEach(paths []string, work func(path string)) {
 
 func (linux) Format(ctx context.Context, file vfs.File, size int64) error {
 	return ext4.Format(ctx, osFile(file), size)
+}
+
+func (linux) SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, verify func() error) error {
+	return SendDirectory(ctx, dir, isNix, w, verify)
+}
+
+func (linux) ReceiveDirectory(dir string, r io.Reader, runner *NixDirectory) error {
+	return ReceiveDirectory(dir, r, runner)
 }
 
 // osFile returns a file of Linux in the form that other processes can get.

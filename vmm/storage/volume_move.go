@@ -81,7 +81,7 @@ func (v *Volumes) Export(ctx context.Context, volume OpenVolume, isNix bool, w i
 	if err := send(headerPart(&logv1.VolumeHeader{Format: format})); err != nil {
 		return err
 	}
-	return SendDirectory(ctx, path, isNix, w, checkAgain)
+	return v.sys.SendDirectory(ctx, path, isNix, w, checkAgain)
 }
 
 // checkExportable returns the format of a volume, or an error if the volume is not readable, has a writer, or fails verify.
@@ -125,7 +125,7 @@ func (v *Volumes) Import(desired *logv1.DesiredVolume, r io.Reader, runner *NixD
 		if err := FillDirectory(sys, path); err != nil {
 			return err
 		}
-		return ReceiveDirectory(path, buffered, runner)
+		return sys.ReceiveDirectory(path, buffered, runner)
 	})
 }
 

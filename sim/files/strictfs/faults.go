@@ -36,12 +36,21 @@ func (p *Process) log(words ...string) {
 	}
 }
 
+func (p *Process) announce(path string) {
+	if p.BeforeChange != nil && !p.IsKilled {
+		p.BeforeChange(path)
+	}
+}
+
 // step begins a change or a sync, unless the process is killed.
 func (p *Process) step(operation, path string) error {
 	if p.IsKilled {
 		return ErrKilled
 	}
 
+	if operation != "sync" {
+		p.announce(path)
+	}
 	p.Steps++
 	if p.Steps == p.Faults.KillAt {
 		p.IsKilled = true

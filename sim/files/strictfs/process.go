@@ -27,6 +27,8 @@ type Process struct {
 	Steps int
 	// Calls counts the calls that can fail, as Faults.FailCallAt does.
 	Calls int
+	// BeforeChange, if it is set, gets each path that is about to change. It may change Faults.
+	BeforeChange func(path string)
 
 	disk  *Disk
 	trace func(line string)
@@ -202,6 +204,7 @@ func (p *Process) Rename(from, to string) error {
 		return nil
 	}
 
+	p.announce(from)
 	if err := p.step("rename "+from+" to", to); err != nil {
 		return err
 	}

@@ -2,11 +2,18 @@ package strictfs
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"io"
+	"maps"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/vmm/durable/vfs"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // System is the storage.System of a simulated daemon.
@@ -77,3 +84,40 @@ func (*System) Format(_ context.Context, file vfs.File, size int64) error {
 
 // Reclaim does nothing, because files have no owners.
 func (*System) Reclaim(string) error { return nil }
+
+// SendDirectory writes the files at the top of a directory, without attributes.
+func (s *System) SendDirectory(_ context.Context, dir string, _ bool, w io.Writer, verify func() error) error {
+	entries, err := s.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+
+	files := map[string][]byte{}
+	for _, entry := range entries {
+		files[entry.Name] = s.disk.Content(filepath.Join(dir, entry.Name))
+	}
+	if err := verify(); err != nil {
+		return err
+	}
+	return json.NewEncoder(w).Encode(files)
+}
+
+// ReceiveDirectory creates the files that SendDirectory has written, without a sync.
+func (s *System) ReceiveDirectory(dir string, r io.Reader, _ *storage.NixDirectory) error {
+	var files map[string][]byte
+	if err := json.NewDecoder(r).Decode(&files); err != nil {
+		return err
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		file, err := s.Open(filepath.Join(dir, name), os.O_CREATE|os.O_EXCL)
+		if err != nil {
+			return err
+		}
+		_, err = file.WriteAt(files[name], 0)
+		if err := errors.Join(err, file.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}

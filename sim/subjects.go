@@ -391,6 +391,7 @@ func volumes(c *Config) {
 	c.useTenants("volume")
 	c.Mix.Weights["HostFull"] = 1
 	c.Mix.Weights["Replace"] = 1
+	c.addSingleCrashes(crashpoint.Storage)
 
 	if chance.Stream(c.Seed, "impatience").IntN(2) == 0 {
 		c.Mix.Impatience = 0.5

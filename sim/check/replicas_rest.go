@@ -62,7 +62,7 @@ func (w *env) copyMismatch(state *cluster.State, volume *logv1.ClusterVolume) st
 	}
 
 	const onlyWriters = true
-	if machine.OpenedBy(volume.Uid, "", onlyWriters) != "" {
+	if machine.OpenedBy(volume.Uid, onlyWriters) != "" {
 		w.Excuse(exemption.CopiesAwaitRestart)
 	} else {
 		w.Excuse(exemption.CopiesAwaitReader)

@@ -115,7 +115,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.MachineCloned) { ck.originals[e.Clone] = e.Clone.CloneOf })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	on(w, func(e world.VolumeCreated) { ck.onCreation(w, e.Machine, e.Desired) })
+	on(w, func(e world.VolumeCreated) { ck.onCreation(w, e.Machine, e.Volume) })
 	on(w, func(e world.VolumeWritten) { ck.recordWrite(e.Machine, e.Volume, dataOf(e.Volume)) })
 	on(w, func(e world.VolumeHandedOver) { ck.onHandover(w, e) })
 	on(w, func(e world.VolumeReceived) { ck.onArrival(w, e.Machine, e.Volume) })
@@ -354,16 +354,16 @@ func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volum
 }
 
 // onCreation checks that a host may create an empty volume.
-func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, desired *logv1.DesiredVolume) {
-	record := w.Newest.Volumes[desired.Name]
-	if record.GetUid() != desired.Uid {
+func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, file *world.Volume) {
+	record := w.Newest.Volumes[file.Name]
+	if record.GetUid() != file.UID {
 		return
 	}
 
 	hasOtherContent := record.AwaitsContent() || record.IsCreated()
-	isUploaded := (hasOtherContent && record.Owner == "") || world.IsVolumeFromBackup(desired.Uid)
-	if isUploaded || w.VanishedVolumes[desired.Uid] != nil {
-		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, desired.Name, desired.Uid)
+	isUploaded := (hasOtherContent && record.Owner == "") || world.IsVolumeFromBackup(file.UID)
+	if isUploaded || w.VanishedVolumes[file.UID] != nil {
+		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, file.Name, file.UID)
 	}
 }
 

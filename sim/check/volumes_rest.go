@@ -20,7 +20,7 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 
 	machine := w.LiveHost(volume.NodeId)
 	if machine != nil && machine.Volumes[volume.Uid] != nil {
-		return w.hasEndedWithShrunkCopy(volume, machine.Volumes[volume.Uid])
+		return false
 	}
 
 	switch volume.Status.GetPhase() {
@@ -31,18 +31,6 @@ func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
 		return volume.AwaitsContent() && volume.Owner == "" && hasBrokenUpload
 	}
 	return false
-}
-
-// hasEndedWithShrunkCopy reports whether a volume is rightly lost, because the last copy of its replication has shrunk.
-// The leader may end the replication before that is reported.
-func (w *env) hasEndedWithShrunkCopy(volume *logv1.ClusterVolume, file *world.Volume) bool {
-	isOnlyFile := volume.Replication == nil && len(volume.Copies) == 0
-	isShownAsShrunk := isLostVolume(volume) && volume.Status.Fault == logv1.FileFault_FILE_FAULT_SHRUNK
-	if !isOnlyFile || !isShownAsShrunk || file.Blocks == nil {
-		return false
-	}
-	fault, _ := file.Blocks.Fault()
-	return fault == logv1.FileFault_FILE_FAULT_SHRUNK && w.damage.isDamaged(file.Blocks)
 }
 
 // waitsForData reports whether a VM can't start until its owner has decided about a volume. The status must show a missing disk.
@@ -125,7 +113,7 @@ func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) 
 
 // isOpenOn reports whether a guest of a machine has a volume open.
 func isOpenOn(m *world.Machine, v *logv1.ClusterVolume) bool {
-	return m.OpenedBy(v.Uid, "", false) != ""
+	return m.OpenedBy(v.Uid, false) != ""
 }
 
 // runsWithSuccessor reports whether the owner of a replaced volume runs with that disk, on a host that can report so.

@@ -145,8 +145,8 @@ func replaceCopyDuringAdd(s *sim.Story) {
 	c := startCopiedVM(s)
 	old := c.volume().Copies[0].CopyId
 	c.writer.Daemon.Pause()
-	delete(c.mirror.Volumes, c.volume().Uid)
-	c.mirror.Daemon.ScheduleReconcile(1)
+	c.mirror.DestroyVolume(c.volume().Uid)
+	c.mirror.Daemon.RetryReconcile()
 
 	isNew := func(other *logv1.VolumeCopy) bool { return other.CopyId != old && other.GetMirror().IsCreated() }
 	s.Until("a new copy", time.Minute, func() bool { return slices.ContainsFunc(c.volume().Copies, isNew) })

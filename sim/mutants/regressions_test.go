@@ -330,8 +330,8 @@ func attachAndLoseVolume(s *sim.Story, spec *blixardv1.VMSpec) (before, after *w
 	s.Until("the mirror is in sync", time.Minute, func() bool { return len(copies.InSyncHosts(attached())) == 2 })
 	s.Wait(10 * time.Second)
 
-	delete(before.Volumes, attached().Uid)
-	before.Daemon.ScheduleReconcile(1)
+	before.DestroyVolume(attached().Uid)
+	before.Daemon.RetryReconcile()
 	s.Until("the mirror is the writer", time.Minute, func() bool { return attached().NodeId != before.ID })
 	s.Until("the VM runs with the volume", time.Minute, func() bool {
 		status := s.Newest.VMs["a"].Status

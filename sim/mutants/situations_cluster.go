@@ -29,7 +29,7 @@ var clusterSituations = []Situation{
 		"networks: a floating address stays on a host from before a restore"),
 	reaches(routerReturnsWithoutQuorum, sim.Config{}, "networks: a host without a lease takes a floating address"),
 	reaches(acceptClaimedAddress, twoHosts, "networks: an admin accepts a new address of a node"),
-	reaches(twoServersLeave, fiveServers, "access: a former server presents its old endorsement"),
+	reaches(twoServersLeave, sim.Config{Seed: 2, Servers: 5}, "access: a former server presents its old endorsement"),
 }
 
 // The holder of a floating address is the last machine that is on, and its router is down until the address has expired.

@@ -103,7 +103,7 @@ func revertToDeletedVolume(s *sim.Story) {
 func revertToLostFiles(s *sim.Story) {
 	host := snapshotVolumeVM(s)
 	runOnHost(s, host, "b", sim.ImageVM())
-	clear(host.Snapshots)
+	host.DestroySnapshots()
 	s.MustDo(client.RestoreSnapshot, "a", nil)
 	s.MustDo(client.CreateSnapshot, "b", nil)
 

@@ -40,6 +40,10 @@ func (m *Machine) cloneFilesTo(clone *Machine) {
 
 	m.cloneStoreTo(clone)
 	clone.directories = slices.Clone(m.directories)
+
+	m.readChanges()
+	clone.setVMDisk(m.vmDisk.Clone(clone.fileRand))
+	clone.DestroySnapshots()
 	clone.Volumes = maps.Clone(m.Volumes)
 	// any order: each alike
 	for uid, volume := range clone.Volumes {
@@ -51,7 +55,6 @@ func (m *Machine) cloneFilesTo(clone *Machine) {
 	m.Dirs.Scan(func(uid string, dir *Dir) bool {
 		copied := *dir
 		copied.loseProcesses()
-		copied.replaced = nil
 		clone.Dirs.Set(uid, &copied)
 		return true
 	})

@@ -15,11 +15,15 @@ func (m *Machine) crashesAt(name string) bool {
 
 	restartDelay, crashes := m.drawCrash(name)
 	if crashes {
-		m.w.TraceText(m, name)
-		m.StopDaemon(true)
-		m.RestartDaemon(int64(restartDelay))
+		m.crashDaemon(name, restartDelay)
 	}
 	return crashes
+}
+
+func (m *Machine) crashDaemon(point string, restartDelay time.Duration) {
+	m.w.TraceText(m, point)
+	m.StopDaemon(true)
+	m.RestartDaemon(int64(restartDelay))
 }
 
 // crashesAt may kill the shim at a crash point, and reports whether it did.

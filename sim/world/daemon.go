@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/sim/world/frontend"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // Daemon is one process of `blixard serve`: the node, and the adapters that execute its outputs. A
@@ -34,10 +35,10 @@ type Daemon struct {
 
 	actions        map[string]*actionQueue // the adapter's pending actions, by uid
 	builds         map[string]vmm.Action
-	desiredVolumes vmm.Action               // the newest desired volumes
-	seenVolumes    map[string]bool          // by uid: volumes that have existed since the daemon started
-	appliedVolumes vmm.Action               // the newest that were executed
-	volumeErrors   map[string]string        // by uid: why those failed
+	desiredVolumes vmm.Action // the newest desired volumes
+	store          *storage.Store
+	system         *hostSystem
+	volumeUsers    []*Dir                   // the VMs whose volumes the store may have open
 	Importing      map[string]bool          // by uid: volumes that are being uploaded
 	snapshotSaves  map[string]*snapshotSave // the Snapshots under way, by the VM's uid
 	keepList       *vmm.KeepList            // the newest list of snapshots to keep
@@ -122,8 +123,6 @@ func (m *Machine) newDaemon() *Daemon {
 		waiting:       map[uint64]*openRequest{},
 		conns:         map[uint64]*shimRequest{},
 		snapshotSaves: map[string]*snapshotSave{},
-		volumeErrors:  map[string]string{},
-		seenVolumes:   map[string]bool{},
 		Importing:     map[string]bool{},
 	}
 }
@@ -332,6 +331,7 @@ func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
 }
 
 func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
+	m.readChanges() // a killed daemon has made them under the earlier identity
 	m.Disk.Apply(b)
 	m.IsMember = true
 	m.Generation = id.Generation

@@ -14,8 +14,9 @@
 //	             │         └──────► Disk, Clock, lease pages, volumes, snapshots
 //	             └──► events ──► checkers, reports
 //
-// A [Daemon] runs the real loop and inbox (stepper.go), and the real gate and handlers (api.go, tickets.go).
-// It executes the outputs of its node as vmm/executor would. The files call that part the adapter.
+// A [Daemon] runs the real loop and inbox (stepper.go), the real gate and handlers (api.go, tickets.go), and the real
+// storage (store.go). It executes the outputs of its node as vmm/executor would.
+// The files call that part the adapter.
 //
 // # Who may do what
 //
@@ -28,7 +29,7 @@
 //
 // A [Failpoint] makes a single operation fail, with a probability from [Rates] or at a scripted time.
 // Each file describes how its part can and can't fail: see process.go, hypervisor.go, record.go, migrate.go
-// and volumes.go. The unchecked assumptions are in docs/dev/simulation.md.
+// and store.go. The unchecked assumptions are in docs/dev/simulation.md.
 //
 // # Determinism
 //

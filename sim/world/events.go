@@ -275,10 +275,10 @@ type (
 
 // Volumes and snapshots.
 type (
-	// VolumeCreated has the desired state for which a host has created an empty volume.
+	// VolumeCreated has a volume that a host has created without data of a user, a move or a writer.
 	VolumeCreated struct {
 		Machine *Machine
-		Desired *logv1.DesiredVolume
+		Volume  *Volume
 	}
 	// VolumeWritten has a file that has got the newest data of its volume.
 	VolumeWritten struct {
@@ -300,7 +300,7 @@ type (
 	VolumeDeleted struct {
 		Machine *Machine
 		Volume  *Volume
-		// Deletion is the instruction for the trash. The world has none, so a wrong deletion is a loss.
+		// Deletion is the instruction for the trash. The checkers take a wrong deletion for a loss.
 		Deletion *logv1.Deletion
 	}
 	// SnapshotTaken has a new, complete snapshot.
@@ -317,7 +317,7 @@ type (
 		Snapshot *Snapshot
 		Mounts   []*logv1.VolumeConfig
 	}
-	// SnapshotDeleting precedes the deletion of a complete snapshot.
+	// SnapshotDeleting has a complete snapshot whose files a host has deleted, before it leaves Machine.Snapshots.
 	SnapshotDeleting struct {
 		Machine  *Machine
 		Snapshot *Snapshot

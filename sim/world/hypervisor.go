@@ -1,6 +1,7 @@
 package world
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -10,6 +11,8 @@ import (
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/replica"
 	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
@@ -349,6 +352,10 @@ func (d *Daemon) removeVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
 	w := m.w
 	uid := a.Instance.UID
+	d.releaseVolumes()
+	if d.hasEnded() {
+		return
+	}
 
 	m.checkExit(dir)
 	refusal := dir.record().CheckRemovable(a.Instance, dir.traces())
@@ -396,8 +403,11 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		return
 	}
 
-	m.skipFinishedRestore(&a, dir)
-	if a.Restore == nil && d.failForMissingDisks(a, dir) {
+	if missing, err := d.checkVolumes(&a, dir); err != nil {
+		d.missing = missing
+		d.finishAction(uid, a.ID, err.Error())
+		d.missing = nil
+		m.NotifyChange(dir)
 		return
 	}
 
@@ -410,7 +420,11 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	m.recordAttempt(dir, a)
 
 	// From here on, a failure is the exit of the new attempt.
-	if reason, err := d.acquireResources(dir, a); err != "" {
+	reason, err := d.acquireResources(dir, a)
+	if d.hasEnded() {
+		return
+	}
+	if err != "" {
 		dir.Record.Exit = &vmm.Exit{Code: 1, Reason: reason, Message: err}
 		m.saveRecord(dir)
 		d.finishAction(uid, a.ID, err)
@@ -477,6 +491,7 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	dir.nets = a.Assignment.GetInterfaces()
 	dir.devices = a.Assignment.GetDevices()
 	dir.mounts = a.Assignment.GetVolumes()
+	dir.volumes = storage.VolumesOf(a.Assignment)
 	dir.spec = spec
 	dir.recordBootMemory(a)
 	dir.recordPod(a.Assignment)
@@ -498,20 +513,6 @@ func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	}
 }
 
-// failForMissingDisks fails a Start before its attempt is recorded, and returns true, if an own disk is missing.
-func (d *Daemon) failForMissingDisks(a vmm.Action, dir *Dir) bool {
-	d.missing = d.findMissingDisks(a.Assignment)
-	if len(d.missing) == 0 {
-		return false
-	}
-
-	d.ReportVolumes()
-	d.finishAction(a.Instance.UID, a.ID, "a disk of the VM is missing")
-	d.missing = nil
-	d.Machine.NotifyChange(dir)
-	return true
-}
-
 // acquireResources stores the record of an attempt, and runs the steps of a start that follow.
 func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason, err string) {
 	if err := d.Machine.storeOf(dir)(dir.Record); err != nil {
@@ -523,19 +524,18 @@ func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason
 	if d.Machine.failsWithNewKernel("KernelNotLoaded", a) {
 		return vocab.StartFailed, "the hypervisor can't load the kernel"
 	}
-	if err := d.restoreDisks(dir, a); err != "" {
-		return vocab.StartFailed, err
-	}
-	if err := d.mountVolumes(dir); err != "" {
-		d.Machine.undoRestore(dir)
-		return vocab.StartFailed, err
+
+	openErr := d.openVolumes(dir, a)
+	if openErr == nil {
+		_ = dir.writeRecord(dir.Record) // with the restore; this write never fails
+		return "", ""
 	}
 
-	if a.Restore != nil && !a.Restore.Memory { // the guest boots from the restored disks at once
-		dir.commitRestore(d.Machine.w, d.Machine)
+	d.releaseVolumes()
+	if errors.Is(openErr, replica.ErrShrunk) || errors.Is(openErr, replica.ErrOutdated) {
+		return vocab.CopyLost, openErr.Error()
 	}
-	_ = dir.writeRecord(dir.Record) // with the restore; this write never fails
-	return "", ""
+	return vocab.StartFailed, openErr.Error()
 }
 
 // checkInstance returns an error text if an action is for another instance than the running one.

@@ -1,6 +1,7 @@
 package world
 
 import (
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/world/disk"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // LoseDatabase kills the daemon, which can't start as the same node again. Guests keep running.
@@ -54,6 +56,7 @@ func (m *Machine) EndEarlierInstances(then func()) {
 
 // ForgetIdentity gives the machine an empty database, and keeps the files of its VMs and volumes.
 func (m *Machine) ForgetIdentity() {
+	m.readChanges()
 	m.w.TraceText(m, "has no identity")
 	m.setDisk(disk.New(m.Disk.Rand))
 	m.IsMember = false
@@ -65,7 +68,9 @@ func (m *Machine) ForgetIdentity() {
 		v.IsOfEarlierNode = true
 	}
 
-	// As executor.Host.recordHost, which moves the snapshots to the orphaned files.
+	// As executor.Host.recordHost.
+	store := storage.New(storage.Config{System: m.newSystem(), Dir: stateDir, Log: slog.New(slog.DiscardHandler)})
+	Must(store.Orphans.AddAllSnapshots("the snapshot was taken under an earlier identity"))
 	clear(m.Snapshots)
 	Emit(m.w, StoreLost{m})
 	for _, name := range slices.Sorted(maps.Keys(m.Nix.Roots)) {

@@ -1,11 +1,13 @@
 package world
 
 import (
+	"context"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // An import copies its originals at the end of a Build, one after the other. So a crash, a full disk or a failed
@@ -22,7 +24,7 @@ func (g *Guest) UsesPath(path string) bool {
 // importOriginal fills a new volume of a Build from its original, or returns an error text.
 func (d *Daemon) importOriginal(a vmm.Action, desired *logv1.DesiredVolume) string {
 	m := d.Machine
-	if !a.Import || d.hasExisted(desired) {
+	if !a.Import {
 		return ""
 	}
 
@@ -34,11 +36,9 @@ func (d *Daemon) importOriginal(a vmm.Action, desired *logv1.DesiredVolume) stri
 		return errTransfer
 	}
 
-	d.createOwnDisk(desired)
-	if m.Volumes[desired.Uid] == nil {
-		return "the volume was deleted"
+	fill := func(sys storage.System, path string) error {
+		Emit(m.w, OriginalCopied{m, desired})
+		return storage.FillBlank(context.Background(), desired)(sys, path)
 	}
-	Emit(m.w, OriginalCopied{m, desired})
-	d.ReportVolumes()
-	return ""
+	return textOf(d.callStore(func() error { return d.store.Volumes.Create(desired, fill) }))
 }

@@ -191,8 +191,6 @@ func (w *World) dispatchEvent(e queued) {
 		m.Daemon.finishProbe(e.ref.(probe))
 	case evRoots:
 		m.Daemon.checkRoots(e.n)
-	case evReconcile:
-		m.Daemon.reconcileVolumes(e.n)
 	case evExtend:
 		m.Daemon.extendLeases(e.ref.(vmm.Action))
 	case evSaved:
@@ -229,7 +227,7 @@ func (w *World) dispatchEvent(e queued) {
 		w.endFault(e.ref.(*activeFault))
 	case evDeliver:
 		w.DeliverRequest(e.ref.(*Request))
-	case evCall, evAdapterCall, evFault, evOperation, evResponse, evRetry:
+	case evCall, evAdapterCall, evReconcile, evFault, evOperation, evResponse, evRetry:
 		e.ref.(func())()
 	case evWake:
 	default:

@@ -3,6 +3,7 @@ package world
 import (
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/files/strictfs"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/seed/clock"
 	"github.com/blixard/blixard/sim/world/disk"
@@ -73,8 +75,9 @@ type Machine struct {
 
 	noCrashUntil int64 // busy crash points are disabled until then
 
-	Rand    *rand.Rand // processes and their delays
-	entropy *rand.Rand // the randomness of its daemon
+	Rand     *rand.Rand // processes and their delays
+	entropy  *rand.Rand // the randomness of its daemon
+	fileRand *rand.Rand // the keys of its store, and what a power cut loses
 
 	Capacity  *logv1.Resources
 	OthersMiB uint64 // the memory of programs other than VMs
@@ -101,15 +104,39 @@ type vmFiles struct {
 	Nix       NixStore
 	Snapshots map[string]*Snapshot // snapshots, by uid
 	Volumes   map[string]*Volume   // by uid; a file without a desired state is orphaned
+
+	vmDisk *strictfs.Disk // has the files of the store
+	// Files is the access to that disk for all but the daemon, and has no faults.
+	Files *strictfs.Process
+
+	// These fields are for readChanges.
+	changedVolumes      map[string]bool
+	hasChangedSnapshots bool
+	replacements        map[string]replacement // by the uid of a volume
+	listed              []*logv1.DesiredVolume // the last list that a store has got
 }
 
-func newVMFiles() vmFiles {
-	return vmFiles{
+// resetVMFiles gives the machine an empty disk for its VMs.
+func (m *Machine) resetVMFiles() {
+	m.vmFiles = vmFiles{
 		Dirs:      &sorted.Map[string, *Dir]{},
 		Nix:       newNixStore(),
 		Snapshots: map[string]*Snapshot{},
 		Volumes:   map[string]*Volume{},
+
+		changedVolumes: map[string]bool{},
+		replacements:   map[string]replacement{},
 	}
+
+	m.setVMDisk(strictfs.New(m.fileRand))
+	m.vmDisk.SetDir(stateDir)
+	m.vmDisk.SetDir(filepath.Clean(lostDir))
+}
+
+func (m *Machine) setVMDisk(d *strictfs.Disk) {
+	d.Now = m.date
+	m.vmDisk = d
+	m.Files = d.Start(strictfs.Faults{}, nil)
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {
@@ -119,7 +146,6 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 		Server:            server,
 		Host:              host,
 		w:                 w,
-		vmFiles:           newVMFiles(),
 		Pages:             map[string]*shim.Page{},
 		Templates:         map[string]*Template{},
 		LostRecords:       map[string]bool{},
@@ -128,6 +154,8 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 
 	m.Rand = w.Stream(m.Name + "/process")
 	m.entropy = w.Stream(m.Name + "/entropy")
+	m.fileRand = w.Stream(m.Name + "/files")
+	m.resetVMFiles()
 	m.WorkTime = w.Config.WorkTime
 	m.listenAddress = m.Name + ":7000"
 	m.setDisk(disk.New(w.Stream(m.Name + "/disk")))
@@ -201,10 +229,7 @@ func (m *Machine) PowerOff() {
 	m.StopDaemon(false)
 	m.loseVMProcesses()
 
-	// any order: each alike
-	for _, volume := range m.Volumes {
-		volume.Data = volume.durable
-	}
+	m.cutVMDisk()
 	clear(m.Pages)
 	m.On = false
 	m.ShuttingDown = false
@@ -222,7 +247,6 @@ func (m *Machine) loseVMProcesses() {
 		if dir.Guest != nil {
 			dir.Guest.flushDisks()
 		}
-		m.undoRestore(dir)
 		dir.loseProcesses()
 		return true
 	})
@@ -367,7 +391,7 @@ func (m *Machine) WipeDisk() {
 
 	Emit(m.w, StoreLost{m})
 	m.setDisk(disk.New(m.Disk.Rand))
-	m.vmFiles = newVMFiles()
+	m.resetVMFiles()
 	m.followCopies()
 	clear(m.Templates)
 	m.IsMember = false

@@ -156,7 +156,7 @@ func (g *Guest) finishOpening() {
 func (g *Guest) mirrorDisks(data uint64) {
 	for _, v := range g.WritableVolumes() {
 		if v.Arriving {
-			v.Data = data
+			g.Machine.WriteData(v, data)
 			g.Machine.w.CountEvent("VolumeMirrored")
 		}
 	}
@@ -397,7 +397,7 @@ func (g *Guest) completeTransfer(stream *Transfer, receiver *Guest) {
 	}
 	for _, v := range receiver.WritableVolumes() {
 		if !mutant.On("MirrorUnsynced") {
-			v.SyncData()
+			receiver.Machine.SyncData(v)
 		}
 	}
 	receiver.Machine.NotifyChange(receiver.Dir)
@@ -451,6 +451,7 @@ func (g *Guest) finishSend(stream *Transfer) {
 	if !g.handOver(stream) || m.crashesAt(crashpoint.HandOver.After) {
 		return
 	}
+	m.Daemon.closeSessions(g.Dir)
 	g.reportHandover(stream, m.w.Now+int64(sessionCloseWait))
 }
 
@@ -461,8 +462,6 @@ const sessionCloseWait = 2 * time.Second
 // end empties the activity logs, so the target has nothing to compare.
 func (g *Guest) reportHandover(stream *Transfer, deadline int64) {
 	m := g.Machine
-	m.followCopies()
-
 	mayWait := g.isAlive() && m.runsDaemon(stream.daemonPID) && m.w.Now < deadline
 	if mayWait && m.w.Replicator.HasReplicationSession(g) {
 		m.w.RunLater(int64(10*time.Millisecond), func() { g.reportHandover(stream, deadline) })
@@ -584,8 +583,8 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 		d.finishAction(uid, a.ID, err)
 		return
 	}
-	if guest.hasArrivingVolume() {
-		d.finishAction(uid, a.ID, "the cluster has not confirmed the arrival of a disk yet")
+	if err := d.store.Volumes.CheckClaimed(dir.volumes); err != nil {
+		d.finishAction(uid, a.ID, err.Error())
 		return
 	}
 
@@ -595,6 +594,7 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	}
 	guest.recordedBoot = cmp.Or(a.Assignment.GetArrivingBoot(), guest.recordedBoot)
 	guest.arrive()
+	d.beginSessions(dir, a.Assignment.GetVolumes())
 	if m.crashesAt(crashpoint.InTakeOver) {
 		return
 	}
@@ -655,7 +655,9 @@ func (d *Daemon) adoptMigration(dir *Dir) {
 	switch {
 	case outcome == vmrecord.Left:
 		stream.daemonPID = d.PID
-		g.handOver(stream)
+		if g.handOver(stream) {
+			d.closeSessions(dir)
+		}
 	case hasMigrated: // the record of the offer is lost
 		g.leave()
 	default:

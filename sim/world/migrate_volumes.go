@@ -1,12 +1,15 @@
 package world
 
 import (
-	"fmt"
+	"bytes"
+	"context"
+	"slices"
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // This file has the volumes of a VM that moves. An offline move copies them as a part of a Build, so all faults of
@@ -28,9 +31,10 @@ func (d *Daemon) populateVolumes(a vmm.Action) string {
 
 	for _, config := range a.Assignment.GetVolumes() {
 		desired := config.Volume
-		if desired.TakeOver == "" || desired.Arriving || d.Machine.Volumes[desired.Uid] != nil {
+		if desired.TakeOver == "" || !d.store.Volumes.IsNew(desired) {
 			continue
 		}
+
 		if bootspec.OriginOf(a.Assignment.Spec, config.Disk) != nil {
 			if err := d.importOriginal(a, desired); err != "" {
 				return err
@@ -40,8 +44,9 @@ func (d *Daemon) populateVolumes(a vmm.Action) string {
 		if d.Machine.transferFails() {
 			return errTransfer
 		}
-		d.createOwnDisk(desired)
-		d.ReportVolumes()
+		if err := d.callStore(func() error { return d.createBlank(desired) }); err != nil {
+			return err.Error()
+		}
 	}
 	return ""
 }
@@ -90,31 +95,34 @@ func (d *Daemon) pullVolume(assignment *logv1.Assignment, desired *logv1.Desired
 	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, access.MigrationObject(assignment.Uid, assignment.Migration.Id)) {
 		return "this host has no ticket"
 	}
-	if dir, ok := peer.Dirs.Get(assignment.Uid); !ok || dir.HandedOver != assignment.Migration.Id {
+
+	dir, ok := peer.Dirs.Get(assignment.Uid)
+	if !ok || dir.HandedOver != assignment.Migration.Id {
 		return "the VM is not stopped for the move"
 	}
+	i := slices.IndexFunc(dir.leaving, func(open storage.OpenVolume) bool { return open.Volume == desired.Uid })
+	if i < 0 {
+		return "the move has no such volume"
+	}
 
-	source := peer.Volumes[desired.Uid]
+	// The target reads what the source has sent, and does not learn of the source's errors in another way.
+	var stream bytes.Buffer
+	source := peer.Daemon
+	_ = source.callStore(func() error {
+		return source.store.Volumes.Export(context.Background(), dir.leaving[i], false, &stream, func() error { return nil })
+	})
+	if m.transferFails() {
+		stream.Truncate(stream.Len() / 2)
+	}
+	if err := d.callStore(func() error { return d.store.Volumes.Import(desired, &stream, nil) }); err != nil {
+		return err.Error()
+	}
+
 	switch {
-	case source == nil && peer.Daemon.hasExisted(desired):
-		return errVanished
-	case source == nil: // no start has created the disk
-		return ""
-	case m.transferFails():
-		return errTransfer
-	}
-	if err := m.createArriving(desired); err != "" {
-		return err
-	}
-
-	file := m.Volumes[desired.Uid]
-	file.Data = source.Data
-	file.SyncData()
-	d.ReportVolumes()
-
-	if desired.Owner == "" {
+	case m.Volumes[desired.Uid] == nil: // no start has created the disk
+	case desired.Owner == "":
 		w.CountEvent("VolumeCopied")
-	} else {
+	default:
 		w.CountEvent("DisksCopied")
 	}
 	return ""
@@ -130,25 +138,20 @@ func (d *Daemon) handOverVolumes(a vmm.Action) string {
 		return err.Error()
 	}
 
-	for _, config := range a.Assignment.Volumes {
-		desired := d.newestDesired(config.Volume)
-		isAbsent := m.Volumes[desired.Uid] == nil
-		switch {
-		case isAbsent && d.hasExisted(desired):
-			return errVanished
-		case isAbsent && desired.TakeOver != "", d.Importing[desired.Uid]:
-			return errNotArrived
-		case m.OpenedBy(desired.Uid, "", true) != "":
-			return "another VM writes the volume"
-		}
-	}
-	if err := d.labelVolumes(a.Assignment); err != "" {
+	d.releaseVolumes()
+	var leaving []storage.OpenVolume
+	err := d.callStore(func() (err error) {
+		leaving, err = d.store.Volumes.HandOver(a.Assignment)
 		return err
+	})
+	if err != nil {
+		return err.Error()
 	}
 
 	if err := dir.HandOverDisks(a.Assignment.Migration.Id, m.storeOf(dir)); err != nil {
 		return err.Error()
 	}
+	dir.leaving = leaving
 	m.emitHandover(a.Assignment.Volumes, a.Assignment.Migration.Id)
 	m.NotifyChange(dir)
 	return m.maybeLoseReply()
@@ -163,47 +166,7 @@ func (m *Machine) emitHandover(volumes []*logv1.VolumeConfig, migration uint64) 
 	}
 }
 
-// labelVolumes calls confirmCopy for the files of an assignment, before a VM leaves or after it has arrived.
+// labelVolumes claims the files of an assignment before a VM leaves or after it has arrived, or returns an error text.
 func (d *Daemon) labelVolumes(a *logv1.Assignment) string {
-	if len(a.GetVolumes()) > 0 {
-		defer d.ReportVolumes()
-	}
-
-	for _, config := range a.GetVolumes() {
-		if err := d.Machine.confirmCopy(d.newestDesired(config.Volume)); err != "" {
-			return err
-		}
-	}
-	return ""
-}
-
-// hasArrivingVolume reports whether a guest has a file open that still has the mark of a move.
-func (g *Guest) hasArrivingVolume() bool {
-	for _, mount := range g.Mounts {
-		if file := g.Machine.Volumes[mount.Volume.Uid]; file != nil && file.Arriving {
-			return true
-		}
-	}
-	return false
-}
-
-// createArriving creates the file for a volume of an incoming VM, or returns an error text.
-func (m *Machine) createArriving(desired *logv1.DesiredVolume) string {
-	listed := m.Daemon.listedVolume(desired.Uid)
-	isExpected := listed.GetArriving() && listed.CopyId == desired.CopyId && !listed.Remove
-	if m.Daemon.desiredVolumes.Revision >= desired.CopyId && !isExpected {
-		return "the volume is not expected here any more"
-	}
-	if file := m.Volumes[desired.Uid]; file != nil && !file.Arriving {
-		return "this host has one of that uid already"
-	}
-	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
-		return "no space for a disk of the VM"
-	}
-
-	file := NewVolume(desired)
-	file.Arriving = true
-	m.Volumes[desired.Uid] = file
-	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", desired.Name, desired.Uid, desired.CopyId))
-	return ""
+	return textOf(d.callStore(func() error { return d.store.Volumes.Claim(a.GetVolumes()) }))
 }

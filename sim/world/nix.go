@@ -283,13 +283,9 @@ func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) bool {
 
 // rootSnapshotRunner adds a root for the runner of a new snapshot, if it has one.
 func (m *Machine) rootSnapshotRunner(s *Snapshot) {
-	if s.Runner == "" {
-		return
-	}
-	if !mutant.On("SnapshotUnrooted") {
+	if s.Runner != "" && !mutant.On("SnapshotUnrooted") {
 		m.Nix.SetRoots(SnapshotPrefix+s.UID, s.Runner)
 	}
-	Emit(m.w, RootsChanged{m})
 }
 
 // releaseSnapshotRunners drops the roots of the snapshots that are gone, also those of an earlier identity.

@@ -44,9 +44,6 @@ func (d *Daemon) reportDone(a vmm.Action, err string) {
 
 // NotifyChange makes a running daemon inspect a VM's directory soon.
 func (m *Machine) NotifyChange(dir *Dir) {
-	if !dir.HasProcess() { // a shim may end without a guest
-		m.undoRestore(dir)
-	}
 	m.followCopies()
 
 	d := m.Executor()
@@ -59,6 +56,11 @@ func (m *Machine) NotifyChange(dir *Dir) {
 
 // observeVM reports the current state of a VM to the node, and finishes a Kill that has left no process.
 func (d *Daemon) observeVM(dir *Dir) {
+	d.releaseVolumes()
+	if d.hasEnded() {
+		return
+	}
+
 	actions := d.actions[dir.UID]
 	if d.betweenBoots(dir) && actions != nil && !actions.killing {
 		return
@@ -74,6 +76,13 @@ func (d *Daemon) observeVM(dir *Dir) {
 // sendInventory sends the first observation of a new daemon, with all VMs, lease pages and volumes.
 func (d *Daemon) sendInventory() {
 	m := d.Machine
+	for _, dir := range m.Dirs.Values() {
+		m.adoptRecord(dir)
+	}
+	volumes := d.openStore()
+	if volumes == nil {
+		return
+	}
 	m.removeIncompleteSnapshots()
 
 	inventory := core.Observed{Inventory: true, Facts: m.w.mutateFacts(m.hostFacts())}
@@ -81,7 +90,6 @@ func (d *Daemon) sendInventory() {
 	inventory.Network = d.network
 
 	m.Dirs.Scan(func(_ string, dir *Dir) bool {
-		m.adoptRecord(dir)
 		d.adoptMigration(dir)
 		d.adoptTemplateStart(dir)
 		d.adoptIncoming(dir)
@@ -92,7 +100,7 @@ func (d *Daemon) sendInventory() {
 	for _, page := range SortedValues(m.Pages) {
 		inventory.Pages = append(inventory.Pages, *page)
 	}
-	inventory.Volumes = d.volumeInventory()
+	inventory.Volumes = volumes
 
 	d.ObservedAt = m.w.Now + chance.Uniform(m.Rand, time.Millisecond, 2*time.Second)
 	d.scheduleAt(d.ObservedAt, queued{kind: evObserved, ref: inventory})

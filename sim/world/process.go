@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
@@ -63,6 +64,8 @@ type Dir struct {
 
 	// mounts are the volumes that are open while the VM has a process.
 	mounts []*logv1.VolumeConfig
+	// volumes are the same for the store, and leaving those of an offline move. They survive the loss of the record.
+	volumes, leaving []storage.OpenVolume
 	// spec is that of the newest start.
 	spec *blixardv1.VMSpec
 
@@ -88,7 +91,6 @@ type Dir struct {
 
 // dirRestore is the state of a VM's restore from a snapshot.
 type dirRestore struct {
-	replaced     []replacedFile // by Restoring
 	restoredFrom *Snapshot
 	FromSnapshot *Snapshot // the snapshot whose memory the newest attempt loads
 	loader       uint64    // the daemon that loads it
@@ -682,7 +684,9 @@ func (g *Guest) Resume() {
 	}
 
 	if g.AwaitsResume {
-		g.Dir.commitRestore(g.Machine.w, g.Machine)
+		if d := g.Machine.Executor(); d == nil || d.commitRestore(g.Dir) != nil {
+			return
+		}
 		g.AwaitsResume = false
 	}
 	g.Paused = false
@@ -731,8 +735,6 @@ func (g *Guest) TerminateWith(status shim.Status) {
 	}
 
 	g.flushDisks()
-	m.undoRestore(dir)
-
 	dir.Guest = nil
 	dir.lastBoot = g.recordedBoot
 	m.Guests = slices.DeleteFunc(m.Guests, func(other *Guest) bool { return other == g })
@@ -752,9 +754,6 @@ func (g *Guest) TerminateWith(status shim.Status) {
 func (g *Guest) reapProcess() {
 	dir := g.Dir
 	dir.zombie = nil
-	if len(dir.mounts) > 0 && g.Machine.Daemon != nil { // its volumes can now be grown or removed
-		g.Machine.Daemon.ScheduleReconcile(chance.Uniform(g.Machine.Rand, time.Millisecond, 5*time.Second))
-	}
 	if dir.Shim != nil && dir.isRunDirLost { // the shim can't record the exit
 		dir.Shim.Kill()
 	}

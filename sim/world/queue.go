@@ -21,7 +21,7 @@ const (
 	evBuilt       // a build ends
 	evProbed      // a health probe ends
 	evRoots       // the adapter compares the Nix store with the desired roots
-	evReconcile   // the adapter reconciles its volumes
+	evReconcile   // the adapter calls its store
 	evExtend      // the adapter writes the lease pages
 	evSaved       // a snapshot is written
 	evPrune       // the adapter prunes its snapshots

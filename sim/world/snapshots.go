@@ -1,11 +1,11 @@
 package world
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // Snapshot is a snapshot on a machine's disk. Memory and disks are each modelled as one number, which
@@ -21,7 +22,7 @@ import (
 // Taking a snapshot may be slow, or fail on a full disk. A daemon crash leaves a paused guest and an
 // incomplete snapshot, which the next daemon removes. Loading may also fail. After a daemon crash
 // during the load, the guest exits or stays paused, as real hypervisors differ. A complete snapshot
-// is never lost, even at a power loss.
+// is never lost, even at a power loss. The store has its disks, and decides whether it exists.
 type Snapshot struct {
 	UID          string
 	Complete     bool
@@ -29,11 +30,14 @@ type Snapshot struct {
 	Runner       string            // of a VM that Nix builds
 	HasLostRoot  bool              // the machine has lost its Nix store since
 	WhyNoMemory  string            // Memory is then only the moment of the pause
-	readOnly     map[string]uint64 // by disk: the content of the read-only volumes, in place of Disk
+	data         map[string]uint64 // by disk: the content that its volume has had
 	memoryMiB    uint64            // after ballooning
 	containers   []Container
 	kernel       string // that runs in the memory
 }
+
+// DataOf returns the content that a snapshot has for a disk.
+func (s *Snapshot) DataOf(disk string) uint64 { return s.data[disk] }
 
 // snapshotSave is a Snapshot under way.
 type snapshotSave struct {
@@ -122,7 +126,7 @@ func (g *Guest) newSnapshot(a vmm.Action) *Snapshot {
 	snapshot := &Snapshot{
 		UID:        a.Snapshot,
 		Runner:     g.Dir.Nix.Active(),
-		readOnly:   g.readOnlyData(),
+		data:       map[string]uint64{},
 		memoryMiB:  g.MemoryMiB,
 		containers: slices.Clone(g.Containers),
 		kernel:     g.Dir.KernelID,
@@ -170,14 +174,16 @@ func (d *Daemon) finishSnapshot(save *snapshotSave, err string) {
 	case err != "":
 	case hasEnded:
 		err = "the VM has ended meanwhile"
-	case d.keepList != nil && !d.keepList.Wants(save.saved.UID):
-		err = errCanceled
+	default:
+		err = textOf(d.writeSnapshot(save))
+	}
+	if m.Daemon != d {
+		return
 	}
 
 	if err != "" {
 		delete(m.Snapshots, save.saved.UID)
-	} else {
-		m.completeSnapshot(save)
+		m.releaseSnapshotRunners()
 	}
 
 	if !hasEnded && !save.wasPaused {
@@ -189,17 +195,51 @@ func (d *Daemon) finishSnapshot(save *snapshotSave, err string) {
 	d.reportSnapshot(save.actions, save.action, save.saved, err)
 }
 
-// completeSnapshot stores the memory and the disks of a save.
-func (m *Machine) completeSnapshot(save *snapshotSave) {
+// writeSnapshot stores the memory and the disks of a save.
+func (d *Daemon) writeSnapshot(save *snapshotSave) error {
+	m := d.Machine
+	guest := save.guest
 	snapshot := save.saved
 	snapshot.Memory = save.memory
-	snapshot.Disk = save.guest.CurrentData()
-	snapshot.Complete = true
-
-	m.w.TraceText(m, fmt.Sprintf("snapshot %s of VM %s is taken", snapshot.UID, save.guest.Instance))
-	m.w.CountEvent("SnapshotTaken")
-	Emit(m.w, SnapshotTaken{m, snapshot})
+	snapshot.Disk = guest.CurrentData()
+	guest.flushDisks()
 	m.rootSnapshotRunner(snapshot)
+
+	fill := func(ctx context.Context, dir string) error {
+		for _, open := range guest.Dir.volumes {
+			if file := m.Volumes[open.Volume]; file != nil {
+				snapshot.data[open.Disk] = file.Data
+			}
+		}
+		if err := d.store.Volumes.SaveDisks(ctx, dir, guest.Dir.volumes); err != nil {
+			return err
+		}
+		return (&storage.Manifest{Instance: guest.Instance}).Finalize(ctx, d.system, dir)
+	}
+	return d.callStore(func() error {
+		_, err := d.store.Snapshots.Create(context.Background(), snapshot.UID, fill)
+		return err
+	})
+}
+
+// readSnapshots completes the snapshots that have got a directory, and forgets those that have lost it.
+func (m *Machine) readSnapshots() {
+	m.hasChangedSnapshots = false
+	for _, s := range SortedValues(m.Snapshots) {
+		switch exists := m.Files.Find(snapshotsDir+s.UID) == nil; {
+		case exists && !s.Complete:
+			s.Complete = true
+			m.w.TraceText(m, "snapshot "+s.UID+" is taken")
+			m.w.CountEvent("SnapshotTaken")
+			Emit(m.w, SnapshotTaken{m, s})
+			Emit(m.w, RootsChanged{m})
+		case !exists && s.Complete:
+			Emit(m.w, SnapshotDeleting{m, s})
+			delete(m.Snapshots, s.UID)
+			m.w.TraceText(m, "snapshot "+s.UID+" is removed")
+			m.w.CountEvent("SnapshotRemoved")
+		}
+	}
 }
 
 // reportSnapshot finishes a Snapshot action.
@@ -252,34 +292,10 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 		if snapshot.Complete && a.Keep.Unknown(snapshot.UID) {
 			m.w.CountEvent("OrphanedSnapshot")
 		}
-		if !a.Keep.Wants(snapshot.UID) {
-			m.removeSnapshot(snapshot)
-		}
 	}
+
+	d.runInStore(func() { d.store.Snapshots.Reconcile(d.keepList) })
 	m.releaseSnapshotRunners()
-	d.sendObservation(core.Observed{Kept: a.Keep.Revision, Missing: m.missingSnapshots(a.Keep.UIDs)})
-}
-
-func (m *Machine) removeSnapshot(s *Snapshot) {
-	if !s.Complete { // a save that has not ended
-		delete(m.Snapshots, s.UID)
-		return
-	}
-
-	Emit(m.w, SnapshotDeleting{m, s})
-	delete(m.Snapshots, s.UID)
-	m.w.TraceText(m, "snapshot "+s.UID+" is removed")
-	m.w.CountEvent("SnapshotRemoved")
-}
-
-// missingSnapshots returns those of the uids for which the machine has no complete snapshot.
-func (m *Machine) missingSnapshots(uids []string) (missing []string) {
-	for _, uid := range uids {
-		if s := m.Snapshots[uid]; s == nil || !s.Complete {
-			missing = append(missing, uid)
-		}
-	}
-	return missing
 }
 
 // ListsOrphan reports whether the machine's host lists a snapshot with its orphaned files. The

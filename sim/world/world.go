@@ -77,9 +77,9 @@ type World struct {
 	StillBroken     []*Machine              // machines that stay broken, although the world is healed
 	unpaused        map[int]int64
 	failpoints      failpoints
-	omittedVM       string             // see OmitFromDeltas
-	importedVolumes map[string]bool    // uids of volumes whose upload has begun
-	VanishedVolumes map[string]*Volume // by uid: files that VolumeGone has taken
+	omittedVM       string                     // see OmitFromDeltas
+	importedVolumes map[string]bool            // uids of volumes whose upload has begun
+	VanishedVolumes map[string]*VanishedVolume // by uid: files that VolumeGone has taken
 
 	// Counts has how often each fault and each notable situation has occurred.
 	Counts   map[string]int
@@ -123,7 +123,7 @@ func New(cfg Config) *World {
 		activeFaults:    map[*activeFault]uint64{},
 		unpaused:        map[int]int64{},
 		importedVolumes: map[string]bool{},
-		VanishedVolumes: map[string]*Volume{},
+		VanishedVolumes: map[string]*VanishedVolume{},
 		Counts:          map[string]int{},
 		nonces:          map[uint64]uint64{},
 		Excused:         map[string]int{},

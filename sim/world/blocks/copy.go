@@ -67,6 +67,15 @@ func newKey(host Host) (key []byte) {
 // Content returns what a read of the file returns.
 func (c *Copy) Content() Content { return c.file.newest() }
 
+// MarkChanged ends the session, and makes the next one compare the whole file with each mirror. It must precede Replace.
+func (c *Copy) MarkChanged() {
+	c.KillBlockServers()
+
+	whole := c.config()
+	whole.Size = uint64(max(c.file.sectors, c.Sectors) * SectorBytes)
+	c.Label = replica.MarkChanged(c.Label, whole)
+}
+
 // Replace ends the session, and gives the file durable content that no mirror gets. Until the next session opens, that
 // counts as a write which was not acknowledged.
 func (c *Copy) Replace(content Content) {
@@ -78,7 +87,6 @@ func (c *Copy) Replace(content Content) {
 	c.file.isUnreadable = [MaxSectors]bool{}
 	c.file.sectors = max(c.file.sectors, c.Sectors)
 	c.file.durableSectors = c.file.sectors
-	c.Label = replica.MarkChanged(c.Label, c.config())
 
 	for sector, value := range content {
 		c.Ledger.Permit(sector, value)

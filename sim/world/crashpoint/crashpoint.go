@@ -38,10 +38,10 @@ var (
 	Send          = daemonPoint("Send")
 	Dispatch      = daemonPoint("Action") // an action is passed to the adapter
 	Reply         = daemonPoint("Reply")
-	Extend        = daemonPoint("Extend")           // the lease pages are written
-	Volume        = daemonPoint("ReconcileVolumes") // a volume is created, grown or removed
-	SnapshotSaved = daemonPoint("Saved")            // a snapshot is committed to disk
-	TemplateSaved = daemonPoint("Booted")           // a template is saved
+	Extend        = daemonPoint("Extend")                        // the lease pages are written
+	Storage       = Point{"CrashInStorage", "CrashAfterStorage"} // a call of the store changes files; the first crash is at any step of it
+	SnapshotSaved = daemonPoint("Saved")                         // a snapshot is committed to disk
+	TemplateSaved = daemonPoint("Booted")                        // a template is saved
 
 	// The points of adapter actions and of shim outputs.
 	Action = map[vmm.Verb]Point{}
@@ -49,7 +49,7 @@ var (
 
 	// Names lists all crashes, in the order in which seeds draw them.
 	Names                        []string
-	Busy                         = map[string]bool{} // those that every tick passes
+	Busy                         = map[string]bool{} // those that every tick or every start passes
 	Rare                         = map[string]bool{} // those that few runs pass
 	BeforeHandover, FromHandover []string            // of a live migration: before the handover, and from then on
 	// startPoints are passed by every start of a VM. Many are enabled for one crash only, or hardly any
@@ -72,7 +72,7 @@ func listPoints() {
 	add(Action[vmm.Send])
 
 	addShimOutputs(shim.Lock, shim.Arm, shim.Fork, shim.Publish, shim.Signal, shim.Sweep, shim.Record, shim.Reply)
-	add(Volume)
+	add(Storage)
 	addActions(vmm.Snapshot, vmm.KeepSnapshots)
 	add(SnapshotSaved, TemplateSaved)
 	addActions(vmm.Balloon)
@@ -82,10 +82,10 @@ func listPoints() {
 
 // classifyPoints sorts the listed points by when, and how often, a run passes them.
 func classifyPoints() {
-	include(Busy, Write, Durable, Send, Dispatch, Extend)
+	include(Busy, Write, Durable, Send, Dispatch, Extend, Storage)
 	include(startPoints, Action[vmm.Start], Shim[shim.Lock], Shim[shim.Arm], Shim[shim.Fork], Shim[shim.Publish])
 
-	include(Rare, Volume, SnapshotSaved, TemplateSaved)
+	include(Rare, Storage, SnapshotSaved, TemplateSaved)
 	include(Rare, Action[vmm.Stop], Action[vmm.Kill], Action[vmm.Rebind], Action[vmm.Balloon], Action[vmm.Switch])
 	include(Rare, Action[vmm.Snapshot], Action[vmm.KeepSnapshots])
 	include(Rare, Shim[shim.Signal], Shim[shim.Sweep], Shim[shim.Record], Shim[shim.Reply])

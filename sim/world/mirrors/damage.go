@@ -37,12 +37,8 @@ type (
 	}
 )
 
-const (
-	// inventoryInterval is how long a host may take to notice that a file has changed.
-	inventoryInterval = 30 * time.Second
-	// lieInterval is the time between two reports of a hostile host. A proposal takes longer to commit.
-	lieInterval = 5 * time.Millisecond
-)
+// lieInterval is the time between two reports of a hostile host. A proposal takes longer to commit.
+const lieInterval = 5 * time.Millisecond
 
 // Disk is the file of one copy, as a target of faults.
 type Disk struct{ file *file }
@@ -81,7 +77,7 @@ func (d Disk) Shrink(sectors int) bool {
 	d.trace("shrinks to %d sectors", sectors%recorded)
 	world.Emit(d.file.w, Shrinking{Volume: d.file.volume})
 	c.Shrink(sectors % recorded)
-	d.noticeLater()
+	d.file.watchForOrphan()
 	return true
 }
 
@@ -96,7 +92,7 @@ func (d Disk) Snapshot() (putBack func()) {
 		d.trace("goes back by %v", time.Duration(w.Now-takenAt))
 		world.Emit(w, GoingBack{Volume: d.file.volume, To: takenAt})
 		c.PutBack(image)
-		d.noticeLater()
+		d.file.watchForOrphan()
 	}
 }
 
@@ -151,14 +147,6 @@ func (d Disk) trace(format string, args ...any) {
 	d.file.w.TraceText(d.file.machine, fmt.Sprintf("copy %d of volume %s (%s) ", v.CopyID, v.Name, v.UID)+fmt.Sprintf(format, args...))
 }
 
-// noticeLater schedules the host's next look at its files.
-func (d Disk) noticeLater() {
-	if daemon := d.file.machine.Daemon; daemon != nil {
-		daemon.ScheduleReconcile(chance.Uniform(d.file.rand, time.Millisecond, inventoryInterval))
-	}
-	d.file.watchForOrphan()
-}
-
 // watchForOrphan lets a user delete a damaged file, if it is an orphaned disk after the faults have ended. Its host gets no
 // new copy before that, so a VM with other data there would wait (docs/spec/copies.md).
 func (f *file) watchForOrphan() {
@@ -172,9 +160,7 @@ func (f *file) watchForOrphan() {
 		if f.w.Phase == world.Healed && f.isOrphaned() {
 			Disk{f}.trace("is deleted by a user")
 			f.w.CountEvent("DamagedCopyDeleted")
-			delete(f.machine.Volumes, f.volume.UID)
-			f.machine.Daemon.ReportVolumes()
-			f.Follow(f.machine)
+			f.machine.DestroyVolume(f.volume.UID)
 		}
 		f.watchForOrphan()
 	})
@@ -225,12 +211,11 @@ func (f *file) hasDropProposal() bool {
 	})
 }
 
-// falsify replaces the key and the error in the report of a mirror.
-func (f *file) falsify(r *logv1.VolumeReport) {
-	key := slices.Clone(r.Replication.Key)
-	key[0] = byte(f.rand.Uint32())
-	r.Replication.Key = key
-	r.Error = chance.Pick(f.rand, "", "a lie")
+// falsify replaces the key in the report of a mirror, and returns a false error.
+func (f *file) falsify(r *logv1.ReplicationReport) (message string) {
+	r.Key = slices.Clone(r.Key)
+	r.Key[0] = byte(f.rand.Uint32())
+	return chance.Pick(f.rand, "", "a lie")
 }
 
 // CloneFiles gives the clone of a simulated machine its own content and label for each copy on the original.
@@ -242,6 +227,8 @@ func (k *keeper) CloneFiles(original, clone *world.Machine) {
 
 		twin := k.addFile(clone, clone.Volumes[f.volume.UID])
 		twin.volume.Blocks = f.volume.Blocks.CloneTo(twin)
+		twin.stored = f.stored
+		twin.largestMiB = f.largestMiB
 		twin.watchForOrphan()
 		k.w.CountEvent("CopyCloned")
 		world.Emit(k.w, Cloned{Original: Disk{f}, Clone: Disk{twin}})

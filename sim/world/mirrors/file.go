@@ -11,8 +11,8 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 const (
@@ -33,14 +33,18 @@ type file struct {
 	daemon  *world.Daemon // as follow has last seen it
 	boots   uint64        // also; 0: the machine is off
 
-	user           *world.Dir                // the last VM that has mounted the volume for a session
-	desiredAtStart *logv1.DesiredReplication // from the start or the takeover of that VM
-	served         *world.Guest              // of the last session
-	isEnding       bool                      // a session has begun, and onEnd has not followed
-	retryAt        int64
-	failure        error // of the writer's disk
-	reporting      bool
-	held           []func() // the calls that were due while the block server was frozen
+	desired    *logv1.DesiredVolume // the last one that followDesired has passed on
+	stored     stored
+	largestMiB uint64   // that the volume has had
+	lock       vfs.File // of the label, or nil
+
+	served    *world.Guest // of the last session
+	server    string       // the name of the block server of that guest
+	isEnding  bool         // a session has begun, and onEnd has not followed
+	retryAt   int64
+	failure   error // of the writer's disk
+	reporting bool
+	held      []func() // the calls that were due while the block server was frozen
 
 	isHostile, isLying bool // see Disk.SetHostile
 	isWatched          bool // see watchForOrphan
@@ -49,13 +53,7 @@ type file struct {
 func (f *file) isRemoved() bool { return f.machine.Volumes[f.volume.UID] != f.volume }
 
 // isOpen reports whether a VM on the file's machine has the volume open.
-func (f *file) isOpen() bool { return f.machine.OpenedBy(f.volume.UID, "", false) != "" }
-
-// fault returns why the file can't be believed, or nil.
-func (f *file) fault() error {
-	_, err := f.volume.Blocks.Fault()
-	return err
-}
+func (f *file) isOpen() bool { return f.machine.OpenedBy(f.volume.UID, false) != "" }
 
 // mayVanish reports whether the cluster has recorded the file, and nothing has it open for a VM.
 func (f *file) mayVanish() bool {
@@ -75,20 +73,8 @@ func (f *file) mayVanish() bool {
 	})
 }
 
-// guest returns the guest that needs a session now, or nil.
-func (f *file) guest() *world.Guest {
-	if f.user == nil || f.user.Guest == nil {
-		return nil
-	}
-
-	guest := f.user.Guest
-	runsElsewhere := guest.Incoming != 0 || f.user.HandedOver != 0
-	writesFile := func(c *logv1.VolumeConfig) bool { return c.Volume.Uid == f.volume.UID && !c.ReadOnly }
-	if runsElsewhere || !slices.ContainsFunc(guest.Mounts, writesFile) {
-		return nil
-	}
-	return guest
-}
+// guest returns the guest that needs a session now, or nil, and the name of its block server.
+func (f *file) guest() (*world.Guest, string) { return f.machine.ServedGuest(f.volume.UID) }
 
 // follow starts and ends the block servers, according to the machine, its daemon and its guests.
 func (f *file) follow() {
@@ -98,6 +84,10 @@ func (f *file) follow() {
 	}
 	f.boots = f.machine.Boots
 	f.followDaemon()
+	f.followDesired()
+
+	guest, _ := f.guest()
+	f.setLocked(guest != nil)
 
 	session := f.volume.Blocks.Session
 	isFrozen := session != nil && session.Guest != nil && f.served.Suspended
@@ -116,6 +106,7 @@ func (f *file) powerOff() {
 		f.volume.Blocks.PowerOff()
 	}
 
+	f.setLocked(false)
 	f.boots = 0
 	f.daemon = nil
 	f.failure = nil
@@ -138,9 +129,33 @@ func (f *file) followDaemon() {
 	f.reporting = false
 }
 
-// daemonNeedsSession reports whether the daemon should run a session without a guest.
+// followDesired passes the desired state of the store on, or ends the block servers that have no guest.
+func (f *file) followDesired() {
+	c := f.volume.Blocks
+	wanted := f.want()
+	desired := wanted.desired.GetReplication()
+	isIdle := !wanted.needsServer && wanted.guest == "" && c.Session == nil
+	if desired == nil || (isIdle && !desired.Writer) {
+		c.StopDaemon()
+		return
+	}
+
+	if wanted.desired == f.desired && c.Desired != nil {
+		return
+	}
+
+	f.desired = wanted.desired
+	f.followSize()
+	c.Update(desired)
+	if !desired.Writer {
+		f.failure = nil
+	}
+}
+
+// daemonNeedsSession reports whether the store wants a session without a guest.
 func (f *file) daemonNeedsSession() bool {
-	return f.machine.Daemon != nil && replica.NeedsSession(f.volume.Blocks.Desired) && !f.isOpen()
+	wanted := f.want()
+	return wanted.needsServer && wanted.desired.Replication.Writer
 }
 
 // endUnwantedSession closes or kills the running session, if its guest or its daemon has no more use for it.
@@ -159,8 +174,12 @@ func (f *file) endUnwantedSession(session *blocks.ReplicationSession) {
 		return
 	}
 
-	guest := f.guest()
-	isWanted := f.served == guest && (guest != nil || f.daemonNeedsSession())
+	// A daemon closes the session of a guest only if it has wanted that before.
+	isWanted := f.daemonNeedsSession()
+	if session.Guest != nil {
+		isWithdrawn := f.supervisor().guests[f.server] && f.want().guest != f.server
+		isWanted = f.served.Dir.Guest == f.served && !isWithdrawn
+	}
 	if !isWanted && !session.IsClosing {
 		session.Close()
 		f.RunLater(int64(closeLimit), session.Kill)
@@ -169,15 +188,15 @@ func (f *file) endUnwantedSession(session *blocks.ReplicationSession) {
 
 // startWantedSession starts a session for a guest that has had none, or else for the daemon. No session may run.
 func (f *file) startWantedSession() {
-	switch guest := f.guest(); {
+	switch guest, server := f.guest(); {
 	case guest == nil:
 		mayTry := f.w.Now >= f.retryAt && f.failure == nil
-		if mayTry && f.daemonNeedsSession() && f.fault() == nil {
+		if mayTry && f.daemonNeedsSession() {
 			f.startSession(nil)
 		}
 	case guest.Suspended: // its block server is frozen before it has opened the file
-	case guest != f.served:
-		f.volume.Blocks.Update(f.desiredAtStart)
+	case guest != f.served && f.want().guest == server && f.want().desired != nil:
+		f.server = server
 		f.startSession(guest)
 	}
 }
@@ -220,7 +239,7 @@ func (f *file) startSession(g *world.Guest) {
 	f.isEnding = true
 	volume.HasReplicationSessions = true
 	session := volume.Blocks.StartSession(guest, f.onEnd)
-
+	f.Changed()
 	if after, killed := w.DrawFailpoint("SessionKilled", m.Place(), 5*w.Rates.CopyFails, 0, 20*time.Second); killed {
 		f.RunLater(int64(after), session.Kill)
 	}
@@ -240,7 +259,7 @@ func (f *file) onEnd(err error) {
 		f.rememberFailure(fmt.Errorf("the disk has failed: %w", err))
 	}
 
-	if g := f.served; g != nil && g == f.guest() {
+	if g, _ := f.guest(); g != nil && g == f.served {
 		g.TerminateWith(shim.Status{Code: 1})
 	}
 	f.Changed()
@@ -322,6 +341,6 @@ func (f *file) Changed() {
 	f.reporting = true
 	daemon.RunLater(chance.Uniform(f.rand, 100*time.Microsecond, 20*time.Millisecond), func() {
 		f.reporting = false
-		daemon.ReportVolumes()
+		daemon.RefreshCopies()
 	})
 }

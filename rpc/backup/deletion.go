@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -48,7 +47,7 @@ func (d *Deletion) choose(ctx context.Context, repo *repository.Repository, view
 	if err != nil {
 		return nil, nil, err
 	}
-	chosen, refusal := backup.ChooseForDeletion(view, listing.Backups, d.Names, ClockAt(view, time.Now()))
+	chosen, refusal := backup.ChooseForDeletion(view, listing.Backups, d.Names, ClockAt(view, listing.Time))
 	return listing, chosen, apierr.From(refusal)
 }
 
@@ -73,6 +72,16 @@ func (d *Deletion) Run(ctx context.Context) (deleted []*logv1.BackupSummary, fre
 	}
 	defer repo.Close()
 
+	return d.RunLocked(ctx, repo, view, func(change *logv1.InventoryChange) error {
+		return worker.record(ctx, lockSession, &logv1.RecordBackupOp{Inventory: change})
+	})
+}
+
+// RunLocked is Run for a caller that has taken the lock, and has then read view. record is as [Reporter.Inventory].
+// RunLocked uses neither Store nor Repositories.
+func (d *Deletion) RunLocked(
+	ctx context.Context, repo *repository.Repository, view *cluster.State, record func(*logv1.InventoryChange) error,
+) (deleted []*logv1.BackupSummary, freedBytes uint64, _ error) {
 	d.Step("checking the repository")
 	listing, chosen, err := d.choose(ctx, repo, view)
 	if err != nil {
@@ -86,9 +95,6 @@ func (d *Deletion) Run(ctx context.Context) (deleted []*logv1.BackupSummary, fre
 		return nil, 0, err
 	}
 
-	record := func(change *logv1.InventoryChange) error {
-		return worker.record(ctx, lockSession, &logv1.RecordBackupOp{Inventory: change})
-	}
 	d.Step("deleting the backups, and freeing their space")
 	if err := d.remove(ctx, repo, listing, chosen, record); err != nil {
 		return nil, 0, err
@@ -130,7 +136,7 @@ func (d *Deletion) remove(
 		ids = append(ids, change.Deleted...)
 	}
 
-	err := repo.Delete(ctx, listing, ids, time.Now())
+	err := repo.Delete(ctx, listing, ids, repo.Now())
 	if errors.Is(err, restic.ErrAppendOnly) {
 		return apierr.FailedPrecondition("the backups stay, because the repository refuses deletions",
 			"allow deletions on the target for a while, and repeat the command")
@@ -144,5 +150,5 @@ func RecordSize(ctx context.Context, repo *repository.Repository, record func(*l
 	if err != nil {
 		return 0, err
 	}
-	return bytes, record(&logv1.InventoryChange{Size: &logv1.RepositorySize{Bytes: bytes, Time: timestamppb.Now()}})
+	return bytes, record(&logv1.InventoryChange{Size: &logv1.RepositorySize{Bytes: bytes, Time: timestamppb.New(repo.Now())}})
 }

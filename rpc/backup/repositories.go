@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
+	"github.com/blixard/blixard/rpc/backup/restic"
 	"github.com/blixard/blixard/rpc/hostapi"
 )
 
@@ -19,6 +19,8 @@ type Repositories struct {
 	Keys *hostapi.Keys
 	// Dir is the server's directory for restic's cache and for staging.
 	Dir string
+	// Priority is that of restic, or nil for that of this process.
+	Priority *restic.Priority
 }
 
 // Credentials returns the decrypted credentials of a config, which must not be nil.
@@ -42,11 +44,11 @@ func (r Repositories) Open(ctx context.Context, config *logv1.BackupConfig) (*re
 	if err != nil {
 		return nil, err
 	}
-	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir})
+	return repository.Open(repository.Config{Target: config.Settings.Target, Credentials: credentials, Dir: r.Dir, Priority: r.Priority})
 }
 
 // Missing returns the backups that a listing should have and lacks, even if no server has recorded that yet. The state
 // must have been read before the listing.
 func Missing(view *cluster.State, listing *repository.Listing) []*logv1.BackupSummary {
-	return backup.Compare(view, listing.Backups, ClockAt(view, time.Now())).Missing
+	return backup.Compare(view, listing.Backups, ClockAt(view, listing.Time)).Missing
 }

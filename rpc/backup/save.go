@@ -16,8 +16,6 @@ import (
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/repository"
-	"github.com/blixard/blixard/rpc/hostapi"
-	"github.com/blixard/blixard/rpc/hostkey"
 )
 
 // Hosts has the methods of [hostapi.Client] that a backup needs.
@@ -32,15 +30,20 @@ type Keys interface {
 	Open(ctx context.Context, label string, encrypted []byte) ([]byte, error)
 }
 
+// Keyring has the lines of secrets.key, as [hostkey.Keyring] does.
+type Keyring interface {
+	Secrets() ([]string, error)
+}
+
 // Saver writes backups to a repository, and prunes it. All fields are required.
 type Saver struct {
 	Repository *repository.Repository
 	Hosts      Hosts
 	Keys       Keys
 	Report     Reporter
-	// Artifacts and Keyring are those of this server.
-	Artifacts hostapi.Artifacts
-	Keyring   *hostkey.Keyring
+	// Images and Keyring are those of this server.
+	Images  Images
+	Keyring Keyring
 	// Server is the name of this server, and Version that of Blixard.
 	Server, Version string
 }
@@ -70,12 +73,20 @@ type draft struct {
 	specGeneration uint32
 }
 
+// Run saves the subject of a task, or prunes.
+func (s *Saver) Run(ctx context.Context, view *cluster.State, task backup.Task) (*logv1.BackupResult, error) {
+	if task.Kind == backup.KindPruning {
+		return s.Prune(ctx, view, ClockAt(view, s.Repository.Now()))
+	}
+	return s.Save(ctx, view, task)
+}
+
 // Save makes one backup, with the records of a state. The result has the id, the sizes, read_all, missed_change and the warning.
 // Its advice is set if the backup lacks a path that the VM writes.
 //
 // If the cluster can't provide an image, a system, a secret or a host key, Save returns an error, but the rest is still saved.
 func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task) (*logv1.BackupResult, error) {
-	start := time.Now()
+	start := s.Repository.Now()
 	summary := &logv1.BackupSummary{
 		Time:       timestamppb.New(start),
 		ClusterId:  view.Meta().ClusterId,
@@ -110,7 +121,7 @@ func (s *Saver) Save(ctx context.Context, view *cluster.State, task backup.Task)
 	}
 
 	summary.Incomplete = d.gap != nil || len(d.lacking) > 0
-	summary.Duration = durationpb.New(time.Since(start))
+	summary.Duration = durationpb.New(s.Repository.Now().Sub(start))
 	if err := d.commit(ctx); err != nil {
 		return nil, err
 	}

@@ -4,11 +4,29 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
+	"io"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/hostapi"
 )
+
+// Images has the images of this server.
+type Images interface {
+	// Has reports whether the server has an image, and returns its size in bytes.
+	Has(digest string) (size uint64, ok bool)
+	// Open returns the verified file of an image.
+	Open(ctx context.Context, digest string) (io.ReadSeekCloser, error)
+}
+
+// ImagesIn returns the Images of a store.
+func ImagesIn(store hostapi.Artifacts) Images { return storedImages{store} }
+
+type storedImages struct{ hostapi.Artifacts }
+
+func (s storedImages) Open(ctx context.Context, digest string) (io.ReadSeekCloser, error) {
+	return s.Artifacts.Open(ctx, digest)
+}
 
 var errLostImage = errors.New("no node provides the image")
 
@@ -55,11 +73,11 @@ func (d *draft) addImage(ctx context.Context, digest string, repair bool) error 
 }
 
 // openImage returns the verified file. Each server keeps all images, but a new one may not have arrived yet.
-func (d *draft) openImage(ctx context.Context, image *logv1.ArtifactRecord) (*os.File, error) {
-	if _, isLocal := d.Artifacts.Has(image.Digest); !isLocal {
+func (d *draft) openImage(ctx context.Context, image *logv1.ArtifactRecord) (io.ReadSeekCloser, error) {
+	if _, isLocal := d.Images.Has(image.Digest); !isLocal {
 		if err := d.Hosts.Retrieve(ctx, d.view, image, image.Nodes...); err != nil {
 			return nil, err
 		}
 	}
-	return d.Artifacts.Open(ctx, image.Digest)
+	return d.Images.Open(ctx, image.Digest)
 }

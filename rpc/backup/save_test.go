@@ -93,6 +93,7 @@ func (*letterHost) Retrieve(context.Context, *cluster.State, *logv1.ArtifactReco
 type saveScene struct {
 	*backup.Saver
 	t      *testing.T
+	node   *rpctest.Node
 	world  *rpctest.World
 	host   *letterHost
 	target backuptest.Target
@@ -103,7 +104,7 @@ func newSaveScene(t *testing.T) *saveScene {
 	t.Parallel()
 
 	node := &rpctest.Node{}
-	s := &saveScene{t: t, world: rpctest.StartCluster(t, rpctest.NoTLS, node), host: &letterHost{content: "abcd"}, target: backuptest.Directory(t)}
+	s := &saveScene{t: t, node: node, world: rpctest.StartCluster(t, rpctest.NoTLS, node), host: &letterHost{content: "abcd"}, target: backuptest.Directory(t)}
 	s.world.BootHost(node.ID)
 	create := &logv1.CreateVolumeOp{Name: "data", Host: node.Name, Spec: &logv1.VolumeSpec{SizeMib: 2}}
 	s.apply(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: create}})
@@ -112,7 +113,7 @@ func newSaveScene(t *testing.T) *saveScene {
 	repo, err := repository.Open(repository.Config{Target: s.target.Location, Credentials: s.target.Credentials, Dir: t.TempDir()})
 	s.must(err)
 	t.Cleanup(func() { repo.Close() })
-	s.Saver = &backup.Saver{Repository: repo, Hosts: s.host, Keys: node.Server.Keys, Artifacts: node.Artifacts, Keyring: node.Keyring}
+	s.Saver = &backup.Saver{Repository: repo, Hosts: s.host, Keys: node.Server.Keys, Images: backup.ImagesIn(node.Artifacts), Keyring: node.Keyring}
 	s.Report = backup.Reporter{Progress: func(uint64) {}, Inventory: func(*logv1.InventoryChange) error { return nil }}
 	return s
 }
@@ -283,8 +284,8 @@ func TestLockedPruningFailsOnlyIfItLasts(t *testing.T) {
 
 func TestBackupsOfVMAndClusterHaveSecretAndShareImage(t *testing.T) {
 	s := newSaveScene(t)
-	s.must(s.Keyring.EnsureSecret())
-	sealed, err := s.Keyring.Seal(hostkey.SecretLabel("password"), []byte("hunter2"))
+	s.must(s.node.Keyring.EnsureSecret())
+	sealed, err := s.node.Keyring.Seal(hostkey.SecretLabel("password"), []byte("hunter2"))
 	s.must(err)
 	s.apply(&logv1.Command{Op: &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: "password", Encrypted: sealed}}})
 	kernel := s.world.AnnounceKernel()
@@ -302,7 +303,7 @@ func TestBackupsOfVMAndClusterHaveSecretAndShareImage(t *testing.T) {
 	}
 	s.wantNewest("abcd")
 
-	s.must(s.Artifacts.Put(t.Context(), strings.NewReader("kernel"), kernel.Digest, kernel.SizeBytes))
+	s.must(s.node.Artifacts.Put(t.Context(), strings.NewReader("kernel"), kernel.Digest, kernel.SizeBytes))
 	manifest, err := s.Repository.Manifest(t.Context(), s.save(task).BackupId)
 	s.must(err)
 	if string(manifest.Secrets[0].Value) != "hunter2" || manifest.Images[0].Digest != kernel.Digest || manifest.Networks[0].Name != "default" {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -43,9 +44,9 @@ func (d *draft) captureAll(ctx context.Context, volumes []*logv1.ClusterVolume, 
 		byHost[host.Id] = append(byHost[host.Id], shares...)
 	}
 
-	for id, volumes := range byHost {
+	for _, id := range slices.Sorted(maps.Keys(byHost)) {
 		c := &capture{draft: d, readAll: readAll, parents: map[string]*repository.Index{}, records: map[string]*logv1.ClusterVolume{}}
-		if err := c.run(ctx, d.view.Node(id), volumes); err != nil {
+		if err := c.run(ctx, d.view.Node(id), byHost[id]); err != nil {
 			return err
 		}
 	}
@@ -121,7 +122,7 @@ func (c *capture) loadParent(ctx context.Context, uid string) (token string, err
 func (c *capture) receive(ctx context.Context, message *hostv1.CaptureDisksResponse) error {
 	switch part := message.Part.(type) {
 	case *hostv1.CaptureDisksResponse_Moment:
-		c.summary.Time = timestamppb.Now()
+		c.summary.Time = timestamppb.New(c.Repository.Now())
 		c.summary.WhyNotFrozen = part.Moment.WhyNotFrozen
 		c.summary.PausedMs = part.Moment.PausedMs
 		c.summary.WhyLongPause = part.Moment.WhyLongPause

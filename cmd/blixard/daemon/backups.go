@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"context"
-	"time"
 
 	corebackup "github.com/blixard/blixard/core/backup"
 	"github.com/blixard/blixard/core/cluster"
@@ -38,30 +37,26 @@ func (d *daemon) backupPriority() restic.Priority {
 
 // runBackupTask implements [backup.RunTask].
 func (d *daemon) runBackupTask(ctx context.Context, view *cluster.State, task corebackup.Task, report backup.Reporter) (*logv1.BackupResult, error) {
-	repo, err := d.server.Repositories.Open(ctx, view.BackupConfig())
+	repositories := d.server.Repositories
+	repositories.Priority = new(d.backupPriority())
+	repo, err := repositories.Open(ctx, view.BackupConfig())
 	if err != nil {
 		return nil, err
 	}
 	defer repo.Close()
-	repo.LowerPriority(d.backupPriority())
 
 	saver := &backup.Saver{
 		Repository: repo,
 		Hosts:      d.server.Hosts,
 		Keys:       d.server.Keys,
 		Report:     report,
-		Artifacts:  d.store,
+		Images:     backup.ImagesIn(d.store),
 		Keyring:    d.keyring,
 		Server:     d.Status().Identity.Name,
 		Version:    d.cfg.Version,
 	}
 
-	var result *logv1.BackupResult
-	if task.Kind == corebackup.KindPruning {
-		result, err = saver.Prune(ctx, view, backup.ClockAt(view, time.Now()))
-	} else {
-		result, err = saver.Save(ctx, view, task)
-	}
+	result, err := saver.Run(ctx, view, task)
 	if err != nil {
 		return nil, err
 	}

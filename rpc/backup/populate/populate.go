@@ -21,10 +21,16 @@ import (
 	"github.com/blixard/blixard/rpc/hostapi"
 )
 
+// Hosts has the methods of [hostapi.Client] that receive data.
+type Hosts interface {
+	WriteDisk(ctx context.Context, host *logv1.Node, volumeUID string, next func() (*logv1.VolumeData, error)) (leftOut []string, _ error)
+	WriteClosure(ctx context.Context, host *logv1.Node, storePath string, export io.Reader) error
+}
+
 // Populator copies from one repository, which it only reads.
 type Populator struct {
 	Store      backend.Store
-	Hosts      *hostapi.Client
+	Hosts      Hosts
 	Artifacts  hostapi.Artifacts
 	Repository *repository.Repository
 }
@@ -54,12 +60,15 @@ func (f Populator) Volume(ctx context.Context, saved *logv1.SavedVolume, uid str
 	return leftOut, err
 }
 
-// Read calls use with the content of a saved volume or share. progress is as in Volume.
+// Read calls use with the content of a saved volume or share. progress is as in Volume, or nil.
 func (f Populator) Read(ctx context.Context, saved *logv1.SavedVolume, progress func(done, total uint64), use func(*repository.VolumeReader) error) error {
 	reader := f.Repository.OpenVolume(ctx, saved)
 	defer reader.Close()
-	stop := repeat(func() { progress(reader.Progress(), saved.DataBytes) })
-	defer stop()
+
+	if progress != nil {
+		stop := repeat(func() { progress(reader.Progress(), saved.DataBytes) })
+		defer stop()
+	}
 	return use(reader)
 }
 

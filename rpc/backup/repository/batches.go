@@ -6,15 +6,14 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/restic"
+	"github.com/blixard/blixard/vmm/durable/vfs"
 )
 
 // A volume is fetched in batches of neighbouring pieces, and each batch is one run of restic. The index has the name and
@@ -34,27 +33,31 @@ type batch struct {
 	dir string
 	// end is the number after its last piece.
 	end uint64
-	// underWay is closed when a quarter has arrived, or with ended. err is valid once ended is closed.
-	underWay, ended chan struct{}
-	err             error
+	// isUnderWay is set when a quarter has arrived, or restic has ended.
+	isUnderWay atomic.Bool
+	// err is valid once ended is closed.
+	ended chan struct{}
+	err   error
 }
 
 // batches fetches the pieces of a volume ahead of their reader.
 type batches struct {
-	repository *Repository
-	volume     *logv1.SavedVolume
+	parts  Parts
+	volume *logv1.SavedVolume
 	// size is the most pieces that a batch has.
 	size uint64
 	// dir has the directories of all batches.
 	dir          string
 	fetchedBytes *atomic.Uint64
 
-	// current is the batch that the reader uses. The next one waits in queue, and the one after it waits to get there.
-	current *batch
-	queue   chan *batch
+	// open has the batches on the disk. The reader uses the first one.
+	open []*batch
+	// waiting has the pieces that are in no batch yet.
+	waiting []piece
 
-	cancel  context.CancelFunc
-	workers sync.WaitGroup
+	// fetch copies the files that match some patterns, until cancel is called.
+	fetch  func(dir string, patterns []string, maxBytes uint64, progress func(uint64)) error
+	cancel context.CancelFunc
 }
 
 // batchPieces returns the size of a batch on a disk with some free bytes. The log, the VMs and the restored volume may use the same disk.
@@ -70,33 +73,35 @@ func (r *Repository) startBatches(ctx context.Context, volume *logv1.SavedVolume
 	if err != nil {
 		return nil, nil, err
 	}
-	dir, err := r.newFetchDir()
+	dir, err := r.newTempDir("fetch")
 	if err != nil {
 		return nil, nil, err
 	}
 
-	ctx, cancel := context.WithCancel(ctx)
+	fetching, cancel := context.WithCancel(ctx)
 	b := &batches{
-		repository:   r,
+		parts:        r.parts,
 		volume:       volume,
-		size:         r.batchPieces(free),
+		size:         min(batchPieces(free), r.parts.MaxPieces),
 		dir:          dir,
 		fetchedBytes: fetchedBytes,
-		queue:        make(chan *batch, batchesOnDisk-2),
 		cancel:       cancel,
+		fetch: func(dir string, patterns []string, maxBytes uint64, progress func(uint64)) error {
+			return r.fetch(fetching, volume.Snapshot, dir, patterns, maxBytes, progress)
+		},
 	}
 
 	// Only the index shows where a sparse volume has its pieces. The first batch does not wait for it.
-	isOneBatch := volume.DataBytes <= b.size*PieceBytes
+	isOneBatch := volume.DataBytes <= b.size*r.parts.PieceBytes
 	if isOneBatch {
-		b.current = b.begin(ctx, 0, maxVolumeBytes/PieceBytes)
+		b.begin(0, maxVolumeBytes/PieceBytes)
 	} else {
-		b.current = b.begin(ctx, 0, b.size)
+		b.begin(0, b.size)
 	}
 
 	var index *Index
 	if isOneBatch && volume.DataBytes <= smallVolumeBytes {
-		index, err = b.current.awaitIndex(volume)
+		index, err = b.awaitIndex(r.newIndex(volume.Snapshot, volume.Bytes))
 	} else {
 		index, err = r.ReadIndex(ctx, volume)
 	}
@@ -105,115 +110,108 @@ func (r *Repository) startBatches(ctx context.Context, volume *logv1.SavedVolume
 		return nil, nil, err
 	}
 
-	first := b.current
-	b.workers.Go(func() { b.beginRest(ctx, first, index.pieces) })
+	if position := slices.IndexFunc(index.pieces, func(p piece) bool { return p.number >= b.open[0].end }); position >= 0 {
+		b.waiting = index.pieces[position:]
+	}
 	return b, index, nil
 }
 
-// beginRest begins the batches after the first, as fast as the reader removes earlier ones.
-func (b *batches) beginRest(ctx context.Context, previous *batch, pieces []piece) {
-	defer close(b.queue)
-
-	position := slices.IndexFunc(pieces, func(p piece) bool { return p.number >= previous.end })
-	if position < 0 {
+// beginNext begins another batch, if one is due. Batches that began together would end together, and leave the line idle.
+func (b *batches) beginNext() {
+	if len(b.waiting) == 0 || len(b.open) == batchesOnDisk {
 		return
 	}
-	for part := range slices.Chunk(pieces[position:], int(b.size)) {
-		// Batches that began together would end together, and leave the line idle.
-		<-previous.underWay
-		previous = b.begin(ctx, part[0].number, part[len(part)-1].number+1)
-
-		select {
-		case <-ctx.Done():
-			return
-		case b.queue <- previous:
-		}
+	if len(b.open) > 0 && !b.open[len(b.open)-1].isUnderWay.Load() {
+		return
 	}
+
+	part := b.waiting[:min(uint64(len(b.waiting)), b.size)]
+	b.waiting = b.waiting[len(part):]
+	b.begin(part[0].number, part[len(part)-1].number+1)
 }
 
 // begin starts to fetch the pieces from first until before end.
-func (b *batches) begin(ctx context.Context, first, end uint64) *batch {
-	next := &batch{dir: filepath.Join(b.dir, fmt.Sprint(first)), end: end, underWay: make(chan struct{}), ended: make(chan struct{})}
-	maxBytes := min(b.size*PieceBytes, b.volume.DataBytes)
+func (b *batches) begin(first, end uint64) {
+	next := &batch{dir: filepath.Join(b.dir, fmt.Sprint(first)), end: end, ended: make(chan struct{})}
+	b.open = append(b.open, next)
+	maxBytes := min(b.size*b.parts.PieceBytes, b.volume.DataBytes)
 
-	b.workers.Go(func() {
-		setUnderWay := sync.OnceFunc(func() { close(next.underWay) })
-		defer setUnderWay()
+	b.parts.Machine.Go(func() {
 		defer close(next.ended)
+		defer next.isUnderWay.Store(true)
 
 		var counted uint64
-		next.err = b.repository.fetch(ctx, b.volume.Snapshot, next.dir, patternsOf(first, end), maxBytes, func(arrived uint64) {
+		next.err = b.fetch(next.dir, patternsOf(first, end), maxBytes, func(arrived uint64) {
 			b.fetchedBytes.Add(max(arrived, counted) - counted)
 			counted = max(arrived, counted)
 			if arrived >= maxBytes/4 {
-				setUnderWay()
+				next.isUnderWay.Store(true)
 			}
 		})
 	})
-	return next
 }
 
-// awaitIndex waits for a batch that has a whole volume, and returns the verified index of its files.
-func (b *batch) awaitIndex(volume *logv1.SavedVolume) (*Index, error) {
-	<-b.ended
-	if b.err != nil {
-		return nil, b.err
+// awaitIndex waits for a first batch that has the whole volume. It fills an empty index with its files, and verifies that.
+func (b *batches) awaitIndex(index *Index) (*Index, error) {
+	only := b.open[0]
+	<-only.ended
+	if only.err != nil {
+		return nil, only.err
 	}
 
-	// The order of the names is that of the numbers.
-	index := &Index{snapshot: volume.Snapshot, bytes: volume.Bytes}
-	err := filepath.WalkDir(b.dir, func(_ string, entry fs.DirEntry, err error) error {
-		if err == nil && !entry.IsDir() {
-			_, err = index.addFile(entry.Name())
+	// The order of the names is that of the numbers. restic creates no directory for a snapshot without pieces.
+	var files []string
+	err := vfs.Walk(b.parts.Machine, only.dir, func(path string, info vfs.Info) error {
+		if !info.IsDir {
+			files = append(files, filepath.Base(path))
 		}
-		return err
+		return nil
 	})
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // restic creates no directory for a snapshot without pieces
+	if err != nil {
 		return nil, err
 	}
-	return index, index.verify(volume)
+
+	for _, name := range files {
+		if _, err := index.addFile(name); err != nil {
+			return nil, err
+		}
+	}
+	return index, index.verify(b.volume)
 }
 
 // read waits for a piece of the index, and fills data, which has its length. The numbers must ascend.
-func (b *batches) read(ctx context.Context, p piece, data []byte) error {
-	for p.number >= b.current.end {
-		<-b.current.ended
-		if err := os.RemoveAll(b.current.dir); err != nil {
+func (b *batches) read(p piece, data []byte) error {
+	for p.number >= b.open[0].end {
+		<-b.open[0].ended
+		if err := b.parts.Machine.RemoveAll(b.open[0].dir); err != nil {
 			return err
 		}
-
-		next, isOpen := <-b.queue
-		if !isOpen { // each piece has a batch, unless ctx has ended
-			return context.Cause(ctx)
-		}
-		b.current = next
+		b.open = b.open[1:]
+		b.beginNext()
 	}
 
-	for hasEnded := false; ; {
-		err := readFull(filepath.Join(b.current.dir, p.path()), data)
+	current := b.open[0]
+	for hasEnded := false; ; hasEnded = endsWithin(current.ended, piecePollInterval) {
+		b.beginNext()
+
+		err := readFull(b.parts.Machine, filepath.Join(current.dir, p.path()), data)
 		isIncomplete := errors.Is(err, fs.ErrNotExist) || errors.Is(err, io.EOF)
 		switch {
 		case err == nil && newPiece(p.number, data) == p:
 			return nil
 		case err != nil && !isIncomplete:
 			return err
-		case hasEnded && b.current.err != nil:
-			return b.current.err
+		case hasEnded && current.err != nil:
+			return current.err
 		case hasEnded:
 			return restic.Damagedf("piece %d of the snapshot %.8s does not match its hash", p.number, b.volume.Snapshot)
-		}
-
-		select {
-		case <-b.current.ended:
-			hasEnded = true
-		case <-time.After(piecePollInterval):
 		}
 	}
 }
 
 // readFull fills data from the beginning of a file. The error is io.EOF if the file is shorter.
-func readFull(path string, data []byte) error {
-	file, err := os.Open(path)
+func readFull(fsys vfs.FS, path string, data []byte) error {
+	file, err := fsys.OpenRead(path)
 	if err != nil {
 		return err
 	}
@@ -226,8 +224,10 @@ func readFull(path string, data []byte) error {
 // close ends restic, and removes the remaining batches.
 func (b *batches) close() {
 	b.cancel()
-	b.workers.Wait()
-	_ = os.RemoveAll(b.dir) // the repository's Close tries again
+	for _, remaining := range b.open {
+		<-remaining.ended
+	}
+	_ = b.parts.Machine.RemoveAll(b.dir) // the repository's Close tries again
 }
 
 // patternsOf returns restic's patterns for the pieces from first until before end. Each pattern is the beginning of a

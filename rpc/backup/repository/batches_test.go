@@ -59,7 +59,7 @@ func TestBatchesUseASmallPartOfTheDisk(t *testing.T) {
 
 // temporaryPieces returns the number of pieces that restic has fetched, and that are not removed yet.
 func (f *fixture) temporaryPieces() int {
-	files, _ := filepath.Glob(f.scratch.path + "/fetch-*/*/pieces/*/*")
+	files, _ := filepath.Glob(f.parts.Dir + "/fetch-*/*/pieces/*/*")
 	return len(files)
 }
 
@@ -68,7 +68,7 @@ func TestSparseVolumeIsReadInFewBatches(t *testing.T) {
 	line := backuptest.RESTBehindLine(t)
 	f := create(t, line.Target)
 	const perBatch = 2
-	f.batchPieces = func(uint64) uint64 { return perBatch }
+	f.parts.MaxPieces = perBatch
 	content := disk("..abc" + strings.Repeat(".", 100) + "defgh.")
 	volume := f.write(content, nil)
 
@@ -96,7 +96,7 @@ func TestSparseVolumeIsReadInFewBatches(t *testing.T) {
 func TestLostPackFailsAVolumeOfSeveralBatches(t *testing.T) {
 	slow(t)
 	f := create(t, backuptest.Directory(t))
-	f.batchPieces = func(uint64) uint64 { return 2 }
+	f.parts.MaxPieces = 2
 	volume := f.write("abcde", nil)
 	for _, pack := range f.dataPacks() {
 		must(t, os.Remove(pack))
@@ -159,11 +159,11 @@ func TestForgedSnapshotCreatesOnlyPlainFiles(t *testing.T) {
 	must(t, os.Symlink("/etc/passwd", filepath.Join(source, "link")))
 	must(t, os.WriteFile(filepath.Join(source, "program"), []byte("text"), 0o700))
 	must(t, os.Chmod(filepath.Join(source, "program"), os.ModeSetuid|0o755))
-	stored, err := f.restic.StoreDir(t.Context(), source, "", imageTag)
+	stored, err := f.parts.Restic.StoreDir(t.Context(), source, "", imageTag)
 	must(t, err)
 
 	dir := t.TempDir()
-	wantCause(t, f.restic.Restore(t.Context(), stored.ShortID, dir, []string{"/link", "/program"}), restic.ErrDamaged)
+	wantCause(t, f.parts.Restic.Restore(t.Context(), stored.ShortID, dir, []string{"/link", "/program"}), restic.ErrDamaged)
 	if _, err := os.Lstat(filepath.Join(dir, "link")); err == nil {
 		t.Error("restic has created the link")
 	}

@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"hash"
 	"io"
-	"os"
 
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
@@ -18,11 +17,8 @@ const (
 )
 
 // WriteImage stores a file that the caller has verified, and returns the bytes that were new to the repository.
-func (r *Repository) WriteImage(ctx context.Context, digest string, file *os.File) (addedBytes uint64, err error) {
-	if _, err := file.Seek(0, io.SeekStart); err != nil {
-		return 0, err
-	}
-	stored, err := r.restic.StoreFile(ctx, file, imageFile, imageTag, digestPrefix+digest)
+func (r *Repository) WriteImage(ctx context.Context, digest string, file io.ReadSeeker) (addedBytes uint64, err error) {
+	stored, err := r.parts.Restic.StoreFile(ctx, file, imageFile, imageTag, digestPrefix+digest)
 	return stored.AddedBytes, err
 }
 

@@ -48,14 +48,18 @@ func (p piece) path() string {
 // Index lists the stored pieces of a volume. It uses 96 KiB of memory for each GiB of data.
 type Index struct {
 	// snapshot has the pieces, once the index is complete.
-	snapshot string
-	bytes    uint64
+	snapshot          string
+	bytes, pieceBytes uint64
 	// pieces ascend by their number.
 	pieces []piece
 }
 
+func (r *Repository) newIndex(snapshot string, bytes uint64) *Index {
+	return &Index{snapshot: snapshot, bytes: bytes, pieceBytes: r.parts.PieceBytes}
+}
+
 // count returns the number of pieces, including those of zeros.
-func (x *Index) count() uint64 { return (x.bytes + PieceBytes - 1) / PieceBytes }
+func (x *Index) count() uint64 { return (x.bytes + x.pieceBytes - 1) / x.pieceBytes }
 
 // next returns the lowest number that may follow the listed pieces.
 func (x *Index) next() uint64 {
@@ -69,7 +73,7 @@ func (x *Index) mayFollow(number uint64) bool { return number >= x.next() && num
 
 func (x *Index) hasLastPiece() bool { return x.next() == x.count() }
 
-func (x *Index) lengthOf(number uint64) uint64 { return min(PieceBytes, x.bytes-number*PieceBytes) }
+func (x *Index) lengthOf(number uint64) uint64 { return min(x.pieceBytes, x.bytes-number*x.pieceBytes) }
 
 func (x *Index) has(p piece) bool {
 	i, found := slices.BinarySearchFunc(x.pieces, p, func(a, b piece) int { return cmp.Compare(a.number, b.number) })
@@ -133,10 +137,10 @@ func (x *Index) verify(volume *logv1.SavedVolume) error {
 
 // ReadIndex returns the index of a saved volume. It reads no piece.
 func (r *Repository) ReadIndex(ctx context.Context, volume *logv1.SavedVolume) (*Index, error) {
-	paths := r.restic.Paths(ctx, volume.Snapshot)
+	paths := r.parts.Restic.Paths(ctx, volume.Snapshot)
 	defer paths.Close()
 
-	index := &Index{snapshot: volume.Snapshot, bytes: volume.Bytes}
+	index := r.newIndex(volume.Snapshot, volume.Bytes)
 	lines := bufio.NewScanner(paths)
 	for lines.Scan() {
 		if isFile, _ := path.Match("/"+piecesDir+"/*/*", lines.Text()); !isFile {

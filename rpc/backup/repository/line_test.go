@@ -34,7 +34,7 @@ func TestDownloadThatSucceedsAfterCutsIsNoFailure(t *testing.T) {
 	for name, read := range map[string]func() error{
 		"a listing": func() error { return f.list().Unreadable },
 		"a restore": func() error { _, err := f.read(volume); return err },
-		"a check":   func() error { return f.restic.CheckData(t.Context(), 1, 1) },
+		"a check":   func() error { return f.parts.Restic.CheckData(t.Context(), 1, 1) },
 	} {
 		line.Cut("/", 1)
 		line.Cuts.Store(0)
@@ -71,5 +71,5 @@ func TestTruncatedPackBehindALineIsDamage(t *testing.T) {
 
 	_, err = f.read(volume)
 	wantCause(t, err, restic.ErrDamaged)
-	wantCause(t, f.restic.Check(t.Context()), restic.ErrDamaged)
+	wantCause(t, f.parts.Restic.Check(t.Context()), restic.ErrDamaged)
 }

@@ -15,6 +15,8 @@ type Listing struct {
 	Backups []*logv1.BackupSummary
 	// Unreadable is the error of a damaged snapshot or of a backup in an unknown format, or nil. Backups may then lack the newest one.
 	Unreadable error
+	// Time is the date of the server at the listing.
+	Time time.Time
 
 	// data has the time of each snapshot with pieces, an image or a system, by its id.
 	data map[string]time.Time
@@ -25,11 +27,13 @@ type Listing struct {
 // List returns all backups. It runs restic once, and writes nothing.
 func (r *Repository) List(ctx context.Context) (*Listing, error) {
 	// One damaged file must not prevent each restore and each new backup.
-	snapshots, err := r.restic.Snapshots(ctx)
+	snapshots, err := r.parts.Restic.Snapshots(ctx)
 	if err != nil && len(snapshots) == 0 {
 		return nil, err
 	}
-	return newListing(snapshots, err), nil
+	listing := newListing(snapshots, err)
+	listing.Time = r.Now()
+	return listing, nil
 }
 
 func newListing(snapshots []restic.Snapshot, unreadable error) *Listing {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
-	"os"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -54,22 +54,22 @@ func (r *Repository) commit(ctx context.Context, manifest *logv1.BackupManifest,
 		return fmt.Errorf("encode the manifest: %w", err)
 	}
 
-	dir, err := os.MkdirTemp(r.scratch.path, "backup-")
+	dir, err := r.newTempDir("backup")
 	if err != nil {
-		return fmt.Errorf("stage the manifest on the server: %w", err)
+		return err
 	}
-	defer func() { _ = os.RemoveAll(dir) }() // Close tries again
-	for name, content := range files {
-		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
+	defer func() { _ = r.parts.Machine.RemoveAll(dir) }() // Close tries again
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		if err := writeFile(r.parts.Machine, filepath.Join(dir, name), files[name], 0); err != nil {
 			return fmt.Errorf("stage the manifest on the server: %w", err)
 		}
 	}
 
-	stored, err := r.restic.StoreDir(ctx, dir, "", tags...)
+	stored, err := r.parts.Restic.StoreDir(ctx, dir, "", tags...)
 	if err != nil {
 		return err
 	}
-	manifest.Summary.Id, err = r.restic.FullID(ctx, stored.ShortID)
+	manifest.Summary.Id, err = r.parts.Restic.FullID(ctx, stored.ShortID)
 	return err
 }
 
@@ -137,7 +137,7 @@ func tagValue(snapshot restic.Snapshot, prefix string) string {
 // Manifest returns the manifest of the backup with a BackupSummary.id. It contains secrets, and its records are not
 // validated.
 func (r *Repository) Manifest(ctx context.Context, id string) (*logv1.BackupManifest, error) {
-	content, err := r.restic.ReadFile(ctx, id, "/"+manifestFile)
+	content, err := r.parts.Restic.ReadFile(ctx, id, "/"+manifestFile)
 	if err != nil {
 		return nil, err
 	}
@@ -153,11 +153,11 @@ func (r *Repository) Manifest(ctx context.Context, id string) (*logv1.BackupMani
 
 // ReadCluster returns the files of a backup of the cluster: the state for cluster.ReadBackup, and the lines of secrets.key.
 func (r *Repository) ReadCluster(ctx context.Context, id string) (state []byte, keyring []string, err error) {
-	state, err = r.restic.ReadFile(ctx, id, "/"+stateFile)
+	state, err = r.parts.Restic.ReadFile(ctx, id, "/"+stateFile)
 	if err != nil {
 		return nil, nil, err
 	}
-	keys, err := r.restic.ReadFile(ctx, id, "/"+keyringFile)
+	keys, err := r.parts.Restic.ReadFile(ctx, id, "/"+keyringFile)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -27,7 +27,7 @@ func (r *Repository) Scrub(ctx context.Context, since, now time.Time) error {
 	last := min(now.Unix()/secondsPerDay, first+maxScrubParts-1)
 
 	for day := first; day <= last; day++ {
-		if err := r.restic.CheckData(ctx, day%scrubDays+1, scrubDays); err != nil {
+		if err := r.parts.Restic.CheckData(ctx, day%scrubDays+1, scrubDays); err != nil {
 			return err
 		}
 	}
@@ -50,7 +50,7 @@ func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []strin
 	if err := r.forget(ctx, listing, forget, now); err != nil {
 		return err
 	}
-	return r.restic.Prune(ctx)
+	return r.parts.Restic.Prune(ctx)
 }
 
 // Check returns restic.ErrDamaged unless the repository has all files that the backups of a listing need.
@@ -58,7 +58,7 @@ func (r *Repository) Check(ctx context.Context, listing *Listing) error {
 	if err := listing.check(); err != nil {
 		return err
 	}
-	return r.restic.Check(ctx)
+	return r.parts.Restic.Check(ctx)
 }
 
 // Delete is Prune for a listing that has passed Check. It leaves nothing of the data that only these backups have.
@@ -66,11 +66,11 @@ func (r *Repository) Delete(ctx context.Context, listing *Listing, ids []string,
 	if err := r.forget(ctx, listing, ids, now); err != nil {
 		return err
 	}
-	return r.restic.PruneAll(ctx)
+	return r.parts.Restic.PruneAll(ctx)
 }
 
 // Size returns the bytes of the data of all snapshots, after deduplication and compression.
-func (r *Repository) Size(ctx context.Context) (uint64, error) { return r.restic.Size(ctx) }
+func (r *Repository) Size(ctx context.Context) (uint64, error) { return r.parts.Restic.Size(ctx) }
 
 // forget removes the backups with some ids, and the snapshots that no other backup needs.
 func (r *Repository) forget(ctx context.Context, listing *Listing, forget []string, now time.Time) error {
@@ -78,7 +78,7 @@ func (r *Repository) forget(ctx context.Context, listing *Listing, forget []stri
 	if _, err := r.listAgain(ctx, listing, forget); err != nil {
 		return err
 	}
-	if err := r.restic.Forget(ctx, forget); err != nil {
+	if err := r.parts.Restic.Forget(ctx, forget); err != nil {
 		return err
 	}
 
@@ -87,7 +87,7 @@ func (r *Repository) forget(ctx context.Context, listing *Listing, forget []stri
 	if err != nil {
 		return err
 	}
-	return r.restic.Forget(ctx, remaining.garbage(listing.needed(), now))
+	return r.parts.Restic.Forget(ctx, remaining.garbage(listing.needed(), now))
 }
 
 // listAgain returns a new listing, if that still has each backup of an earlier one, except those with the ids in forget.

@@ -124,7 +124,7 @@ func TestOnlyStaleLockIsRemoved(t *testing.T) {
 	f := create(t, backuptest.Directory(t))
 	id := f.backUp(f.write("a", nil))
 
-	other := f.restic.Command(t.Context(), "backup", "--stdin")
+	other := f.parts.Restic.(*restic.Client).Command(t.Context(), "backup", "--stdin")
 	input, err := other.StdinPipe()
 	must(t, err)
 	must(t, other.Start())

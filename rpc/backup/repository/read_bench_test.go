@@ -87,7 +87,7 @@ func compareWithRestic(b *testing.B, line *backuptest.Line, content saved) {
 
 		if os.Getenv("BLIXARD_BENCH_DUMP") != "" && line.BytesPerSecond.Load() != 0 {
 			measure("dump", func(string) {
-				dump := openFor(b, line.Target).restic.Dump(b.Context(), content.snapshot, content.path)
+				dump := openFor(b, line.Target).parts.Restic.Dump(b.Context(), content.snapshot, content.path)
 				defer dump.Close()
 				_, err := io.Copy(io.Discard, dump)
 				must(b, err)

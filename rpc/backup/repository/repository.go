@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
+	"sync/atomic"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backup/restic"
@@ -27,16 +30,20 @@ type Config struct {
 	// Dir is a local directory for restic's cache and for temporary files. Open creates it. Several repositories and
 	// processes may share it.
 	Dir string
+	// Priority, if it is set, makes restic yield to other programs, for work that no person waits for.
+	Priority *restic.Priority
 }
 
 // Repository is an open repository. It is safe for concurrent use. A fault of the target or of its data is a
 // [*restic.Error].
 type Repository struct {
-	restic  *restic.Client
-	scratch *scratch
-	// batchPieces is the function of that name. Tests replace it.
-	batchPieces func(freeBytes uint64) uint64
+	parts Parts
+	// tempDirs counts the directories that were created in Parts.Dir.
+	tempDirs atomic.Uint64
 }
+
+// New returns a repository that the caller must close.
+func New(parts Parts) *Repository { return &Repository{parts: parts} }
 
 // Open checks the configuration, but does not contact the target. The caller must close the repository.
 func Open(config Config) (*Repository, error) {
@@ -57,17 +64,36 @@ func Open(config Config) (*Repository, error) {
 	if err != nil {
 		return nil, errors.Join(err, scratch.remove())
 	}
-	return &Repository{restic: client, scratch: scratch, batchPieces: batchPieces}, nil
+	client.Priority = config.Priority
+	return New(Parts{Restic: client, Machine: Linux, Dir: scratch.path, RemoveDir: scratch.remove, PieceBytes: PieceBytes, MaxPieces: math.MaxUint64}), nil
 }
 
-// LowerPriority makes restic yield to other programs, for work that no person waits for. It must precede all other calls.
-func (r *Repository) LowerPriority(priority restic.Priority) { r.restic.Priority = &priority }
+// Now returns the date of the server, which is also that of its new snapshots.
+func (r *Repository) Now() time.Time { return r.parts.Machine.Now() }
+
+// freeBytes returns the free space for temporary files.
+func (r *Repository) freeBytes() (uint64, error) {
+	space, err := r.parts.Machine.Space(r.parts.Dir)
+	if err != nil {
+		return 0, fmt.Errorf("measure the free space on the server: %w", err)
+	}
+	return uint64(space.Free), nil
+}
+
+// newTempDir returns a new directory, which the caller must remove.
+func (r *Repository) newTempDir(purpose string) (string, error) {
+	dir := filepath.Join(r.parts.Dir, fmt.Sprint(purpose, "-", r.tempDirs.Add(1)))
+	if err := r.parts.Machine.Mkdir(dir, 0o700); err != nil {
+		return "", fmt.Errorf("create a temporary directory on the server: %w", err)
+	}
+	return dir, nil
+}
 
 // Close removes the temporary files. All readers and writers must be closed before.
-func (r *Repository) Close() error { return r.scratch.remove() }
+func (r *Repository) Close() error { return r.parts.RemoveDir() }
 
 // ID returns the id that restic has given the repository. It only reads, and so checks the target and the credentials.
-func (r *Repository) ID(ctx context.Context) (string, error) { return r.restic.ID(ctx) }
+func (r *Repository) ID(ctx context.Context) (string, error) { return r.parts.Restic.ID(ctx) }
 
 // Init creates the repository unless the target has one, and returns its id.
 func (r *Repository) Init(ctx context.Context) (id string, created bool, err error) {
@@ -76,7 +102,7 @@ func (r *Repository) Init(ctx context.Context) (id string, created bool, err err
 		return id, false, err
 	}
 
-	if err := r.restic.Init(ctx); err != nil {
+	if err := r.parts.Restic.Init(ctx); err != nil {
 		return "", false, err
 	}
 	id, err = r.ID(ctx)

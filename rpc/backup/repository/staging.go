@@ -2,13 +2,9 @@ package repository
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
@@ -18,8 +14,9 @@ var pieceTime = time.Date(2020, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // staging is the directory from which restic reads the pieces of one volume.
 type staging struct {
-	restic *restic.Client
-	dir    string
+	restic  Restic
+	machine Machine
+	dir     string
 	// parent is the snapshot that has the data of the placeholders, or "".
 	parent string
 	// fresh lists the pieces whose files have data, at most maxFresh.
@@ -31,12 +28,15 @@ type staging struct {
 }
 
 func (r *Repository) newStaging(parent string) (*staging, error) {
-	var disk unix.Statfs_t
-	if err := unix.Statfs(r.scratch.path, &disk); err != nil {
-		return nil, stagingError(err)
-	}
-	dir, err := os.MkdirTemp(r.scratch.path, "volume-")
+	free, err := r.freeBytes()
 	if err != nil {
+		return nil, err
+	}
+	dir, err := r.newTempDir("volume")
+	if err != nil {
+		return nil, err
+	}
+	if err := r.parts.Machine.Mkdir(filepath.Join(dir, piecesDir), 0o700); err != nil {
 		return nil, stagingError(err)
 	}
 
@@ -46,8 +46,9 @@ func (r *Repository) newStaging(parent string) (*staging, error) {
 		leastBytes = 8 << 20
 		mostBytes  = 2 << 30
 	)
-	roundBytes := min(max(disk.Bavail*uint64(disk.Bsize)/share, leastBytes), mostBytes)
-	return &staging{restic: r.restic, dir: dir, parent: parent, maxFresh: int(roundBytes / PieceBytes)}, nil
+	roundBytes := min(max(free/share, leastBytes), mostBytes)
+	maxFresh := min(roundBytes/PieceBytes, r.parts.MaxPieces)
+	return &staging{restic: r.parts.Restic, machine: r.parts.Machine, dir: dir, parent: parent, maxFresh: int(maxFresh)}, nil
 }
 
 func stagingError(err error) error { return fmt.Errorf("stage the pieces on the server: %w", err) }
@@ -65,7 +66,7 @@ func (s *staging) drop(p piece) error {
 	if !s.hasPlaceholders {
 		return nil
 	}
-	if err := os.Remove(filepath.Join(s.dir, p.path())); err != nil {
+	if err := s.machine.Remove(filepath.Join(s.dir, p.path())); err != nil {
 		return stagingError(err)
 	}
 	return nil
@@ -74,13 +75,13 @@ func (s *staging) drop(p piece) error {
 // write creates or replaces the file of a piece. Without data, the file is a placeholder.
 func (s *staging) write(p piece, data []byte) error {
 	path := filepath.Join(s.dir, p.path())
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := s.machine.Mkdir(filepath.Dir(path), 0o700); err != nil {
 		return stagingError(err)
 	}
-	if err := os.WriteFile(path, data, 0o600); err != nil {
+	if err := writeFile(s.machine, path, data, int64(p.length)); err != nil {
 		return stagingError(err)
 	}
-	if err := errors.Join(os.Truncate(path, int64(p.length)), os.Chtimes(path, pieceTime, pieceTime)); err != nil {
+	if err := s.machine.SetModTime(path, pieceTime); err != nil {
 		return stagingError(err)
 	}
 	return nil
@@ -138,8 +139,8 @@ func (s *staging) createPlaceholders(all []piece) error {
 
 // checkInodes fails the backup before its files take the last inodes from the server.
 func (s *staging) checkInodes(pieces int) error {
-	var disk unix.Statfs_t
-	if err := unix.Statfs(s.dir, &disk); err != nil {
+	free, err := s.machine.FreeInodes(s.dir)
+	if err != nil {
 		return stagingError(err)
 	}
 
@@ -147,9 +148,8 @@ func (s *staging) checkInodes(pieces int) error {
 	if !s.hasPlaceholders {
 		needed += pieces
 	}
-	hasLimit := disk.Files > 0
-	if hasLimit && disk.Ffree < uint64(needed) {
-		return stagingError(fmt.Errorf("the file system of %s has %d free inodes, and the backup needs %d", s.dir, disk.Ffree, needed))
+	if free < uint64(needed) {
+		return stagingError(fmt.Errorf("the file system of %s has %d free inodes, and the backup needs %d", s.dir, free, needed))
 	}
 	return nil
 }

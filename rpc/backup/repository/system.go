@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash"
 	"io"
-	"os"
 	"slices"
 	"sync/atomic"
 
@@ -28,36 +27,18 @@ const (
 // restic takes the end of its pipe for the end of the file, also after a crash. So a snapshot with systemTag proves nothing,
 // and only a manifest that names it makes it a saved system.
 func (r *Repository) WriteSystem(ctx context.Context, storePath string, export func(context.Context, io.Writer) error) (*logv1.SavedSystem, uint64, error) {
-	reader, writer, err := os.Pipe()
+	content := &systemWriter{sum: sha256.New()}
+	write := func(ctx context.Context, w io.Writer) error {
+		content.to = w
+		return export(ctx, content)
+	}
+	stored, err := r.parts.Restic.StoreStream(ctx, write, systemFile, systemTag, storePath)
 	if err != nil {
 		return nil, 0, err
 	}
 
-	// Each side ends the other after a failure, and the first cause is the result.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	content := &systemWriter{to: writer, sum: sha256.New()}
-	exported := make(chan struct{})
-	go func() {
-		defer close(exported)
-		defer writer.Close()
-		if err := export(ctx, content); err != nil {
-			cancel(err)
-		}
-	}()
-
-	stored, err := r.restic.StoreFile(ctx, reader, systemFile, systemTag, storePath)
-	if err != nil {
-		cancel(err)
-	}
-	_ = reader.Close() // ends a write that restic has not read
-	<-exported
-	if ctx.Err() != nil {
-		return nil, 0, context.Cause(ctx)
-	}
-
 	saved := &logv1.SavedSystem{StorePath: storePath, Bytes: content.bytes, Sha256: content.sum.Sum(nil)}
-	saved.Snapshot, err = r.restic.FullID(ctx, stored.ShortID)
+	saved.Snapshot, err = r.parts.Restic.FullID(ctx, stored.ShortID)
 	return saved, stored.AddedBytes, err
 }
 

@@ -72,8 +72,8 @@ func (r *Repository) sendVolume(ctx context.Context, reader *VolumeReader, send 
 		return restic.Damagedf("the snapshot %.8s lacks the last piece", volume.Snapshot)
 	}
 
-	disk := &fetchedDisk{ahead: index.pieces, data: make([]byte, 0, PieceBytes), read: func(p piece, data []byte) error {
-		if err := batches.read(ctx, p, data); err != nil {
+	disk := &fetchedDisk{ahead: index.pieces, pieceBytes: index.pieceBytes, data: make([]byte, 0, index.pieceBytes), read: func(p piece, data []byte) error {
+		if err := batches.read(p, data); err != nil {
 			return err
 		}
 		reader.readBytes.Add(p.length)
@@ -84,7 +84,8 @@ func (r *Repository) sendVolume(ctx context.Context, reader *VolumeReader, send 
 
 // fetchedDisk is a [storage.RawDisk] that reads the pieces of a complete index.
 type fetchedDisk struct {
-	read func(p piece, data []byte) error
+	read       func(p piece, data []byte) error
+	pieceBytes uint64
 	// data is the content of the last piece that was read, and begins at offset. ahead has the pieces after it.
 	data   []byte
 	offset int64
@@ -95,7 +96,7 @@ func (d *fetchedDisk) SkipHole(offset int64) (int64, error) {
 	for offset >= d.offset+int64(len(d.data)) {
 		next := d.ahead[0]
 		d.ahead = d.ahead[1:]
-		d.offset = int64(next.number * PieceBytes)
+		d.offset = int64(next.number * d.pieceBytes)
 		d.data = d.data[:next.length]
 		if err := d.read(next, d.data); err != nil {
 			return 0, err

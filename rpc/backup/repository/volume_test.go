@@ -89,7 +89,7 @@ func TestPlaceholderThatTheParentLacksIsNoticed(t *testing.T) {
 	staging, err := f.newStaging("")
 	must(t, err)
 	data := disk("a").bytes()
-	index := Index{snapshot: "latest", bytes: uint64(len(data)), pieces: []piece{newPiece(0, data)}}
+	index := Index{snapshot: "latest", bytes: uint64(len(data)), pieceBytes: PieceBytes, pieces: []piece{newPiece(0, data)}}
 	wantCause(t, staging.store(t.Context(), index.pieces, volumeTag), restic.ErrDamaged)
 
 	// restic has stored zeros under the name of the piece.

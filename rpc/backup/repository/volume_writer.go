@@ -3,7 +3,6 @@ package repository
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 )
 
@@ -35,7 +34,7 @@ func (r *Repository) WriteVolume(content Content) (*VolumeWriter, error) {
 		return nil, fmt.Errorf("a volume can't have %d bytes", content.Bytes)
 	}
 	if content.Parent == nil {
-		content.Parent = &Index{}
+		content.Parent = r.newIndex("", 0)
 	}
 	if content.IsUnchanged != nil && content.Parent.bytes != content.Bytes {
 		return nil, fmt.Errorf("the host has sent only changes, but no earlier backup has its %d bytes", content.Bytes)
@@ -45,7 +44,7 @@ func (r *Repository) WriteVolume(content Content) (*VolumeWriter, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &VolumeWriter{content: content, staging: staging, index: &Index{bytes: content.Bytes}, ahead: content.Parent.pieces}, nil
+	return &VolumeWriter{content: content, staging: staging, index: r.newIndex("", content.Bytes), ahead: content.Parent.pieces}, nil
 }
 
 // Write adds a whole piece. Numbers must ascend. When the staging directory is full, Write waits for its upload.
@@ -134,4 +133,4 @@ func (w *VolumeWriter) Finish(ctx context.Context) (index *Index, addedBytes uin
 }
 
 // Close removes the staged files.
-func (w *VolumeWriter) Close() error { return os.RemoveAll(w.staging.dir) }
+func (w *VolumeWriter) Close() error { return w.staging.machine.RemoveAll(w.staging.dir) }

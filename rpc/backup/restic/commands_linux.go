@@ -136,28 +136,67 @@ func (c *Client) StoreDir(ctx context.Context, dir, parent string, tags ...strin
 	return stored, err
 }
 
-// StoreFile stores a file as a snapshot, from its current offset on. If the file is a pipe whose writer
-// crashes, restic still stores a snapshot, which looks complete.
-func (c *Client) StoreFile(ctx context.Context, file *os.File, name string, tags ...string) (Stored, error) {
-	return c.backup(ctx, command{args: []string{"--force", "--stdin", "--stdin-filename=" + name}, stdin: file}, tags)
+// StoreFile stores a whole file as a snapshot. restic reads an *os.File by itself.
+func (c *Client) StoreFile(ctx context.Context, file io.ReadSeeker, name string, tags ...string) (stored Stored, err error) {
+	err = c.withLock(ctx, func() (err error) {
+		if _, err := file.Seek(0, io.SeekStart); err != nil {
+			return err
+		}
+		stored, err = c.awaitSnapshot(ctx, fromStdin(file, name), tags)
+		return err
+	})
+	return stored, err
+}
+
+func fromStdin(content io.Reader, name string) command {
+	return command{args: []string{"--force", "--stdin", "--stdin-filename=" + name}, stdin: content}
+}
+
+// StoreStream stores what write writes as the only file of a snapshot. After an error or a crash of the writer, restic
+// may still store a snapshot, which looks complete.
+func (c *Client) StoreStream(ctx context.Context, write func(context.Context, io.Writer) error, name string, tags ...string) (Stored, error) {
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		return Stored{}, err
+	}
+
+	// Each side ends the other after a failure, and the first cause is the result.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		defer writer.Close()
+		if err := write(ctx, writer); err != nil {
+			cancel(err)
+		}
+	}()
+
+	stored, err := c.backup(ctx, fromStdin(reader, name), tags)
+	if err != nil {
+		cancel(err)
+	}
+	_ = reader.Close() // ends a write that restic has not read
+	<-written
+	return stored, context.Cause(ctx)
 }
 
 func (c *Client) backup(ctx context.Context, cmd command, tags []string) (stored Stored, err error) {
-	args := []string{"backup", "--json", "--host=blixard"}
-	for _, tag := range tags {
-		args = append(args, "--tag="+tag)
-	}
-	cmd.args = append(args, cmd.args...)
-
 	err = c.withLock(ctx, func() (err error) {
-		stored, err = c.awaitSnapshot(ctx, cmd)
+		stored, err = c.awaitSnapshot(ctx, cmd, tags)
 		return err
 	})
 	return stored, err
 }
 
 // awaitSnapshot runs 'restic backup', and returns its summary.
-func (c *Client) awaitSnapshot(ctx context.Context, cmd command) (Stored, error) {
+func (c *Client) awaitSnapshot(ctx context.Context, cmd command, tags []string) (Stored, error) {
+	args := []string{"backup", "--json", "--host=blixard"}
+	for _, tag := range tags {
+		args = append(args, "--tag="+tag)
+	}
+	cmd.args = append(args, cmd.args...)
+
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	stdout := c.start(ctx, cmd)

@@ -25,7 +25,7 @@ import (
 type command struct {
 	args   []string
 	dir    string
-	stdin  *os.File
+	stdin  io.Reader
 	stdout io.Writer
 	// warning is a part of a message that fails the command even if restic exits with 0.
 	warning string
@@ -86,9 +86,7 @@ func (c *Client) runProcess(ctx context.Context, cmd command) error {
 	process.Dir = cmd.dir
 	process.Stdout = cmd.stdout
 	process.Stderr = stderr
-	if cmd.stdin != nil {
-		process.Stdin = cmd.stdin
-	}
+	process.Stdin = cmd.stdin
 
 	// Without a session of its own, restic would hand the daemon's terminal to ssh.
 	process.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}

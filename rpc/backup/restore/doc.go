@@ -1,5 +1,6 @@
 // Package restore brings projects, VMs and volumes back from backups into a running cluster. It runs on a server.
 //
+//	planner.go    lists the repository, and starts a plan
 //	choose.go     finds the backups for a name and a time
 //	plan.go       decides what each VM and volume becomes; duplicate.go adapts those that get another name
 //	displace.go   finds the VMs that later deploys have put in the place of those of the backup

@@ -108,27 +108,15 @@ func validateRequest(req *blixardv1.RestoreBackupRequest) error {
 
 // prepare reads the manifests that a request needs, and returns a restore that has not begun.
 func (s Service) prepare(ctx context.Context, req *blixardv1.RestoreBackupRequest, earlier *cluster.State, repo *repository.Repository) (*run, error) {
-	listing, err := repo.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	view, err := s.Store.State(ctx, backend.Linearizable)
-	if err != nil {
-		return nil, err
-	}
-
-	planned, err := newPlan(sources{
-		state:         view,
-		server:        s.Store.Identity().ID,
-		listing:       listing,
-		missing:       backup.Missing(earlier, listing),
-		readManifest:  manifestReader(ctx, repo),
-		secretDiffers: s.Keys.SecretDiffers,
-		inspectShare: func(host *logv1.Node, share *hostv1.HostShare) (*hostv1.InspectShareResponse, error) {
+	planned, err := Planner{
+		Repository:    repo,
+		Server:        s.Store.Identity().ID,
+		ReadState:     func() (*cluster.State, error) { return s.Store.State(ctx, backend.Linearizable) },
+		SecretDiffers: s.Keys.SecretDiffers,
+		InspectShare: func(host *logv1.Node, share *hostv1.HostShare) (*hostv1.InspectShareResponse, error) {
 			return s.Hosts.InspectShare(ctx, host, &hostv1.InspectShareRequest{Share: share, ForRestore: true})
 		},
-		keptSuffix: ".before-restore-" + time.Now().UTC().Format("20060102-150405"),
-	}, req)
+	}.plan(ctx, req, earlier)
 	if err != nil {
 		return nil, err
 	}

@@ -35,10 +35,11 @@ var groups = []struct{ name, dirs string }{
 // forbiddenImports lists the imports that the groups would allow, as patterns for matchesAny.
 var forbiddenImports = []struct{ from, to, except, reason string }{
 	{
-		from:   "sim sim/*",
-		to:     "rpc rpc/*",
-		except: "rpc rpc/api rpc/apierr rpc/backend rpc/client rpc/deploy rpc/deploy/rollout rpc/gate rpc/mtls rpc/resource",
-		reason: "the simulator runs only the parts of the API that need no I/O",
+		from: "sim sim/*",
+		to:   "rpc rpc/*",
+		except: "rpc rpc/api rpc/apierr rpc/backend rpc/client rpc/deploy rpc/deploy/rollout rpc/gate rpc/mtls rpc/resource " +
+			"rpc/backup rpc/backup/populate rpc/backup/repository rpc/backup/restic rpc/backup/restore",
+		reason: "the simulator runs only the parts of the API whose I/O it can replace",
 	},
 	{
 		from:   "cmd/blixard cmd/blixard/* cmd/blixard-disk cmd/blixard-guest cmd/blixard-shim",

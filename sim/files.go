@@ -17,6 +17,9 @@ func BlockFilesProfile(seed uint64) Config { return filesProfile(files.BlockFile
 // StorageProfile has no cluster, and crashes the real volumes, snapshots and trash of two hosts.
 func StorageProfile(seed uint64) Config { return filesProfile(files.Storage, seed) }
 
+// RepositoryProfile has no cluster, and interrupts the real backups, prunings and restores of two servers.
+func RepositoryProfile(seed uint64) Config { return filesProfile(files.Repository, seed) }
+
 func filesProfile(subject files.Subject, seed uint64) Config {
 	c := Config{Seed: seed, Profile: string(subject), Servers: 1, Mix: &Mix{FileTrials: subject}}
 	c.setDefaults()
@@ -27,7 +30,7 @@ func filesProfile(subject files.Subject, seed uint64) Config {
 func (s *Simulation) runFileTrials(subject files.Subject) {
 	s.Phase = world.Safety
 	random := chance.Stream(s.config.Seed, string(subject))
-	for range files.Trials {
+	for range subject.Trials() {
 		s.RunLater(0, func() { subject.RunTrial(random, fileObserver{s.World}) })
 		s.RunFor(time.Millisecond)
 	}

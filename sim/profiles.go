@@ -70,6 +70,7 @@ var profiles = []profile{
 	{"wal", 1, WALProfile},
 	{"blockfiles", 1, BlockFilesProfile},
 	{"storage", 6, StorageProfile},
+	{"repository", 5, RepositoryProfile},
 	{"replication", 1, replicationProfile},
 }
 

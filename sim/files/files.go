@@ -16,6 +16,7 @@ import (
 	"encoding/binary"
 	"math/rand/v2"
 
+	"github.com/blixard/blixard/sim/files/backups"
 	"github.com/blixard/blixard/sim/files/stores"
 	"github.com/blixard/blixard/sim/files/strictfs"
 	"github.com/blixard/blixard/sim/files/trials"
@@ -40,10 +41,17 @@ const (
 	BlockFiles Subject = "blockfiles"
 	// Storage is package storage, whose trials package stores describes.
 	Storage Subject = "storage"
+	// Repository is package rpc/backup, whose trials package backups describes.
+	Repository Subject = "repository"
 )
 
-// Trials is the number of trials for one seed.
-const Trials = 30
+// Trials returns the number of trials for one seed.
+func (s Subject) Trials() int {
+	if s == Repository {
+		return 6
+	}
+	return 30
+}
 
 // workload is the user of a subject, with the model of what the files must have.
 type workload interface {
@@ -63,11 +71,19 @@ type trial struct {
 // RunTrial runs one trial, with all choices from random.
 func (s Subject) RunTrial(random *rand.Rand, observer trials.Observer) {
 	base := &trials.Trial{Observer: observer, Random: random}
-	if s == Storage {
+	switch s {
+	case Storage:
 		stores.Run(base)
-		return
+	case Repository:
+		backups.Run(base)
+	default:
+		s.runProcesses(base)
 	}
+}
 
+// runProcesses runs a trial with the steps at the head of this file.
+func (s Subject) runProcesses(base *trials.Trial) {
+	random := base.Random
 	t := &trial{Trial: base, disk: strictfs.New(random)}
 	t.Trace("a new disk")
 

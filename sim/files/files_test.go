@@ -30,14 +30,14 @@ func (r *recorder) Fail(promise, text string) {
 func runSeed(t *testing.T, subject Subject, seed uint64) *recorder {
 	r := &recorder{t: t, seed: seed, counts: map[string]int{}}
 	random := chance.Stream(seed, string(subject))
-	for range Trials {
+	for range subject.Trials() {
 		subject.RunTrial(random, r)
 	}
 	return r
 }
 
 func TestFilesSurviveCrashes(t *testing.T) {
-	for _, subject := range []Subject{WAL, BlockFiles, Storage} {
+	for _, subject := range []Subject{WAL, BlockFiles, Storage, Repository} {
 		t.Run(string(subject), func(t *testing.T) {
 			for seed := range *seeds {
 				runSeed(t, subject, seed+1)
@@ -58,6 +58,29 @@ func TestSeedIsRepeatableAndHasEachFault(t *testing.T) {
 			if first.counts[fault] == 0 {
 				t.Errorf("a run of %s has no %s", subject, fault)
 			}
+		}
+	}
+}
+
+func TestSeedsOfBackupsAreRepeatableAndHaveEachEvent(t *testing.T) {
+	counts := map[string]int{}
+	for seed := range uint64(4) {
+		first := runSeed(t, Repository, seed+1)
+		if !slices.Equal(first.lines, runSeed(t, Repository, seed+1).lines) {
+			t.Errorf("two runs of the seed %d differ", seed+1)
+		}
+		for name, count := range first.counts {
+			counts[name] += count
+		}
+	}
+
+	t.Log(counts)
+	for _, event := range []string{
+		"ResticFails", "BackupServerKilled", "BackupServerSucceeded", "BackupClockJumps", "SnapshotMislaid", "FetchedFileDamaged",
+		"BackupReported", "ManifestForgotten", "BackupsDeletedOnRequest", "BackupRestored",
+	} {
+		if counts[event] == 0 {
+			t.Errorf("no run has %s", event)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
@@ -68,6 +69,19 @@ func (p *Process) Lstat(path string) (vfs.Info, error) {
 		return vfs.Info{}, err
 	}
 	return node.info(), nil
+}
+
+// SetModTime sets the time of modification, as os.Chtimes does.
+func (p *Process) SetModTime(path string, modTime time.Time) error {
+	node, err := p.find("utimes", path)
+	if err != nil {
+		return err
+	}
+	if err := p.step("utimes", path); err != nil {
+		return err
+	}
+	node.modTime = modTime
+	return nil
 }
 
 // ReadDir lists a directory.

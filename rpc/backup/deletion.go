@@ -136,7 +136,7 @@ func (d *Deletion) remove(
 		ids = append(ids, change.Deleted...)
 	}
 
-	err := repo.Delete(ctx, listing, ids, repo.Now())
+	err := repo.Delete(ctx, listing, ids, repo.Now(), confirmWith(record))
 	if errors.Is(err, restic.ErrAppendOnly) {
 		return apierr.FailedPrecondition("the backups stay, because the repository refuses deletions",
 			"allow deletions on the target for a while, and repeat the command")

@@ -38,7 +38,7 @@ func (s *Saver) Prune(ctx context.Context, view *cluster.State, clock backup.Clo
 		return nil, err
 	}
 
-	err = s.Repository.Prune(ctx, listing, remove, now)
+	err = s.Repository.Prune(ctx, listing, remove, now, confirmWith(s.Report.Inventory))
 	switch {
 	case err == nil:
 		return &logv1.BackupResult{Removed: uint32(len(remove)), Warning: warning}, nil

@@ -162,6 +162,12 @@ func (d *draft) hasUnreportedChange() bool {
 }
 
 func (d *draft) commit(ctx context.Context) error {
+	// If this server was cut off meanwhile, its successor may have pruned the snapshots that the manifest would name.
+	confirmLock := confirmWith(d.Report.Inventory)
+	if err := confirmLock(); err != nil {
+		return err
+	}
+
 	if d.summary.Kind == logv1.SubjectKind_SUBJECT_KIND_CLUSTER {
 		return d.Repository.CommitCluster(ctx, d.manifest, d.state.Bytes(), d.keyring)
 	}

@@ -30,7 +30,7 @@ func (s storedImages) Open(ctx context.Context, digest string) (io.ReadSeekClose
 
 var errLostImage = errors.New("no node provides the image")
 
-// addImages stores the images with these digests, unless the repository has them. With repair, restic gets each image, and
+// addImages stores the images with these digests, unless a backup has them. With repair, restic gets each image, and
 // stores the parts that the repository has lost.
 func (d *draft) addImages(ctx context.Context, digests []string, repair bool) error {
 	slices.Sort(digests)
@@ -53,7 +53,7 @@ func (d *draft) addImage(ctx context.Context, digest string, repair bool) error 
 		return fmt.Errorf("%w %.12s", errLostImage, digest)
 	}
 
-	if repair || !d.listing.HasImage(digest) {
+	if repair || !d.listing.MayReuseImage(digest) {
 		file, err := d.openImage(ctx, image)
 		if err != nil {
 			return fmt.Errorf("%w %.12s: %w", errLostImage, digest, err)

@@ -72,6 +72,8 @@ func (s *saveScene) readSystem(saved *logv1.SavedSystem) (string, error) {
 	return string(content), err
 }
 
+func holdsLock() error { return nil }
+
 func TestSystemIsStoredOnceAndPrunedWithItsLastBackup(t *testing.T) {
 	s := newSystemScene(t)
 	ofVM := s.save(s.webTask()).BackupId
@@ -80,13 +82,13 @@ func TestSystemIsStoredOnceAndPrunedWithItsLastBackup(t *testing.T) {
 		t.Errorf("two backups have read the system %d times", s.host.exports)
 	}
 
-	s.must(s.Repository.Prune(t.Context(), s.list(), []string{ofVM}, time.Now()))
+	s.must(s.Repository.Prune(t.Context(), s.list(), []string{ofVM}, time.Now(), holdsLock))
 	saved := s.list().System("test", rpctest.StorePath)
 	if content, err := s.readSystem(saved); err != nil || content != s.host.system {
 		t.Errorf("the remaining backup has a system of %d bytes: %v", len(content), err)
 	}
 
-	s.must(s.Repository.Prune(t.Context(), s.list(), []string{ofCluster}, time.Now()))
+	s.must(s.Repository.Prune(t.Context(), s.list(), []string{ofCluster}, time.Now(), holdsLock))
 	if _, err := s.readSystem(saved); err == nil {
 		t.Error("the system has outlived its backups")
 	}

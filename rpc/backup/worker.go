@@ -16,6 +16,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/vmm/ctxtime"
 )
@@ -49,8 +50,13 @@ type RunTask func(ctx context.Context, view *cluster.State, task corebackup.Task
 type Reporter struct {
 	// Progress takes the bytes that have arrived so far. Any goroutine may call it.
 	Progress func(readBytes uint64)
-	// Inventory returns nil once the state has a change.
+	// Inventory returns nil once the state has a change, which it accepts only from the holder of the lock.
 	Inventory func(*logv1.InventoryChange) error
+}
+
+// confirmWith returns a function that proves the lock with an empty change. record is as [Reporter.Inventory].
+func confirmWith(record func(*logv1.InventoryChange) error) repository.ConfirmLock {
+	return func() error { return record(&logv1.InventoryChange{}) }
 }
 
 // Worker takes the backups that are due. Each server has one, and a lock lets one of them work at a time.

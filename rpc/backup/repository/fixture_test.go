@@ -180,5 +180,7 @@ func (f *fixture) list() *Listing {
 }
 
 func (f *fixture) prune(forget ...string) error {
-	return f.Prune(f.t.Context(), f.list(), forget, time.Now())
+	return f.Prune(f.t.Context(), f.list(), forget, time.Now(), holdsLock)
 }
+
+func holdsLock() error { return nil }

@@ -22,6 +22,8 @@ type Listing struct {
 	data map[string]time.Time
 	// images has the newest snapshot of each digest.
 	images map[string]string
+	// usedImages is the set of the digests that the backups name.
+	usedImages map[string]bool
 }
 
 // List returns all backups. It runs restic once, and writes nothing.
@@ -39,7 +41,7 @@ func (r *Repository) List(ctx context.Context) (*Listing, error) {
 func newListing(snapshots []restic.Snapshot, unreadable error) *Listing {
 	slices.SortFunc(snapshots, func(a, b restic.Snapshot) int { return a.Time.Compare(b.Time) })
 
-	l := &Listing{Unreadable: unreadable, data: map[string]time.Time{}, images: map[string]string{}}
+	l := &Listing{Unreadable: unreadable, data: map[string]time.Time{}, images: map[string]string{}, usedImages: map[string]bool{}}
 	for _, snapshot := range snapshots {
 		if len(snapshot.Tags) == 0 {
 			continue
@@ -58,6 +60,9 @@ func newListing(snapshots []restic.Snapshot, unreadable error) *Listing {
 				continue
 			}
 			l.Backups = append(l.Backups, summary)
+			for _, digest := range summary.Images {
+				l.usedImages[digest] = true
+			}
 		}
 	}
 
@@ -67,6 +72,12 @@ func newListing(snapshots []restic.Snapshot, unreadable error) *Listing {
 
 // HasImage reports whether the repository has the image with a digest.
 func (l *Listing) HasImage(digest string) bool { return l.images[digest] != "" }
+
+// MayReuseImage reports whether a new backup can name an image without storing it. An earlier holder of the lock may be
+// about to remove an image that no backup names.
+func (l *Listing) MayReuseImage(digest string) bool {
+	return l.HasImage(digest) && l.usedImages[digest]
+}
 
 // HasCluster reports whether the repository has a backup of a cluster's state.
 func (l *Listing) HasCluster(id string) bool {

@@ -8,6 +8,16 @@ import (
 	"github.com/blixard/blixard/rpc/backup/restic"
 )
 
+// Invariant: a server removes no snapshot that a later holder of the lock of the backups has stored or reused.
+//
+// restic locks only single commands. Suppose that n1 is cut off during a pruning, and n2 takes over the lock. n2 stores the
+// pieces of a volume, or finds that an older snapshot has them. No manifest names them yet, so n1 could take them for
+// garbage. Therefore a server removes only what it has listed before its lock was confirmed. However late that removal
+// arrives, the next holder has listed after n1, and reuses only the snapshots that a manifest names in its own listing.
+
+// ConfirmLock returns nil if the caller has held the lock of the backups at some moment of the call.
+type ConfirmLock func() error
+
 // unfinishedFor is how long data without a manifest are kept. Their backup may still be under way, and otherwise its next
 // attempt does not have to upload them again.
 const unfinishedFor = 24 * time.Hour
@@ -39,7 +49,7 @@ func (r *Repository) Scrub(ctx context.Context, since, now time.Time) error {
 //
 // After restic.ErrDamaged from the check, nothing is removed, because an old backup may be the last good one. The error is
 // restic.ErrAppendOnly if the repository refuses deletions.
-func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []string, now time.Time) error {
+func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []string, now time.Time, confirm ConfirmLock) error {
 	if err := r.Check(ctx, listing); err != nil {
 		return err
 	}
@@ -47,7 +57,7 @@ func (r *Repository) Prune(ctx context.Context, listing *Listing, forget []strin
 		return nil
 	}
 
-	if err := r.forget(ctx, listing, forget, now); err != nil {
+	if err := r.forget(ctx, listing, forget, now, confirm); err != nil {
 		return err
 	}
 	return r.parts.Restic.Prune(ctx)
@@ -62,8 +72,8 @@ func (r *Repository) Check(ctx context.Context, listing *Listing) error {
 }
 
 // Delete is Prune for a listing that has passed Check. It leaves nothing of the data that only these backups have.
-func (r *Repository) Delete(ctx context.Context, listing *Listing, ids []string, now time.Time) error {
-	if err := r.forget(ctx, listing, ids, now); err != nil {
+func (r *Repository) Delete(ctx context.Context, listing *Listing, ids []string, now time.Time, confirm ConfirmLock) error {
+	if err := r.forget(ctx, listing, ids, now, confirm); err != nil {
 		return err
 	}
 	return r.parts.Restic.PruneAll(ctx)
@@ -73,9 +83,9 @@ func (r *Repository) Delete(ctx context.Context, listing *Listing, ids []string,
 func (r *Repository) Size(ctx context.Context) (uint64, error) { return r.parts.Restic.Size(ctx) }
 
 // forget removes the backups with some ids, and the snapshots that no other backup needs.
-func (r *Repository) forget(ctx context.Context, listing *Listing, forget []string, now time.Time) error {
+func (r *Repository) forget(ctx context.Context, listing *Listing, forget []string, now time.Time, confirm ConfirmLock) error {
 	// The checks may have taken hours.
-	if _, err := r.listAgain(ctx, listing, forget); err != nil {
+	if _, err := r.listAgain(ctx, listing, forget, confirm); err != nil {
 		return err
 	}
 	if err := r.parts.Restic.Forget(ctx, forget); err != nil {
@@ -83,7 +93,7 @@ func (r *Repository) forget(ctx context.Context, listing *Listing, forget []stri
 	}
 
 	// Only a new listing proves which manifests are gone, and shows those that were added during the check.
-	remaining, err := r.listAgain(ctx, listing, forget)
+	remaining, err := r.listAgain(ctx, listing, forget, confirm)
 	if err != nil {
 		return err
 	}
@@ -91,9 +101,13 @@ func (r *Repository) forget(ctx context.Context, listing *Listing, forget []stri
 }
 
 // listAgain returns a new listing, if that still has each backup of an earlier one, except those with the ids in forget.
-func (r *Repository) listAgain(ctx context.Context, earlier *Listing, forget []string) (*Listing, error) {
+// No later holder of the lock has written anything that the listing shows.
+func (r *Repository) listAgain(ctx context.Context, earlier *Listing, forget []string, confirm ConfirmLock) (*Listing, error) {
 	listing, err := r.List(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if err := confirm(); err != nil {
 		return nil, err
 	}
 

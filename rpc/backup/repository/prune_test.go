@@ -47,7 +47,7 @@ func TestPruneKeepsWhatIsNeeded(t *testing.T) {
 	}
 	wantData(t, listing, shared.Snapshot, listing.images[kernel], unfinished.Snapshot)
 
-	must(t, f.Prune(t.Context(), listing, nil, time.Now().Add(unfinishedFor)))
+	must(t, f.Prune(t.Context(), listing, nil, time.Now().Add(unfinishedFor), holdsLock))
 	wantData(t, f.list(), shared.Snapshot, listing.images[kernel])
 
 	f.wantContent(shared, "ac")
@@ -113,7 +113,7 @@ func TestPruneStopsIfABackupVanishesAfterTheListing(t *testing.T) {
 
 	listing := f.list()
 	must(t, os.Remove(filepath.Join(f.target.Location, "snapshots", newest)))
-	wantCause(t, f.Prune(t.Context(), listing, []string{old}, time.Now()), restic.ErrDamaged)
+	wantCause(t, f.Prune(t.Context(), listing, []string{old}, time.Now(), holdsLock), restic.ErrDamaged)
 
 	f.wantContent(oldData, "a")
 	f.wantContent(newData, "b")

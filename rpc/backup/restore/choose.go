@@ -62,6 +62,17 @@ func (c candidates) where(matches func(*logv1.BackupSummary) bool) (matching can
 	return matching
 }
 
+// before returns the backups that the log has before one of c. A clock may have jumped, so their times don't tell that.
+func (c candidates) before(backup *logv1.BackupSummary) candidates {
+	// A backup that the request names is at the beginning of c, and again at its place in the log.
+	for i, other := range slices.Backward(c) {
+		if other == backup {
+			return c[i+1:]
+		}
+	}
+	return nil
+}
+
 // withIDs returns one backup for each beginning of an id, in the order of c.
 func (c candidates) withIDs(prefixes []string) (candidates, error) {
 	var found candidates

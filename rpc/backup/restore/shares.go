@@ -114,9 +114,7 @@ func (p *plan) addSharesOf(vm *plannedVM) error {
 
 // contentOfShare returns the data of a share in a backup of its VM, or else in the newest earlier one that has them.
 func (p *plan) contentOfShare(backup *logv1.BackupSummary, path string) content {
-	earlier := p.backups.where(func(b *logv1.BackupSummary) bool {
-		return b.Project == backup.Project && b.Time.AsTime().Before(backup.Time.AsTime())
-	})
+	earlier := p.backups.before(backup).where(func(b *logv1.BackupSummary) bool { return b.Project == backup.Project })
 	data := slices.Concat(candidates{backup}, earlier).contentOf(corebackup.ShareUID(backup.Name, path))
 	if data.saved.GetName() != path {
 		return content{}
@@ -194,7 +192,7 @@ func (p *plan) addOutermost(share *plannedShare) {
 		if outer.host.Id != inner.host.Id || !bootspec.Within(inner.found.ResolvedPath, []string{outer.found.ResolvedPath}) {
 			return false
 		}
-		return outer.found.ResolvedPath != inner.found.ResolvedPath || !outer.backup.Time.AsTime().Before(inner.backup.Time.AsTime())
+		return outer.found.ResolvedPath != inner.found.ResolvedPath || !slices.Contains(p.backups.before(inner.backup), outer.backup)
 	}
 	if i := slices.IndexFunc(p.shares, func(other *plannedShare) bool { return covers(other, share) }); i >= 0 {
 		p.reportCovered(p.shares[i], share)

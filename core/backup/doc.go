@@ -17,8 +17,8 @@
 // The state also has an inventory of the backups that the retention keeps. Each task compares it with the repository, because
 // a repository that has lost a backup looks like one that never had it. See [Compare].
 //
-// A server works only while it holds the lock [Lock]. The lock avoids double work. The safety of the
-// repository does not depend on it, because restic has locks of its own.
+// A server works only while it holds the lock [Lock]. A server may lose it without noticing, so it confirms the lock
+// before it stores a manifest or removes a snapshot: see rpc/backup/repository/prune.go.
 //
 // The head of core/cluster/restore.go describes how a cluster, a VM or a volume returns from a backup.
 package backup

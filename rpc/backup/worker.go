@@ -120,7 +120,7 @@ func (w *Worker) runRound(ctx context.Context, lockSession uint64, round *coreba
 
 // holdLock renews the lock until release is called. held ends if the lock is lost.
 func (w *Worker) holdLock(ctx context.Context, lockSession uint64) (held context.Context, release func()) {
-	// The work continues without a quorum, so an election does not waste a long upload.
+	// An upload continues without a quorum, so an election does not waste it.
 	held, cancel := context.WithCancelCause(ctx)
 	stopRenewing := repeat(held, renewInterval, func(ctx context.Context) {
 		if _, err := w.submit(ctx, sessionCommand(&logv1.SessionOp{Id: lockSession})); hasLostLock(err) {

@@ -3,6 +3,7 @@ package mutants
 import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/files"
+	"github.com/blixard/blixard/sim/files/backups"
 	"github.com/blixard/blixard/sim/files/stores"
 )
 
@@ -67,6 +68,22 @@ var writeBugs = []Mutant{
 	{
 		Name: "ImageReplacedAnyTime", What: "a file that a user renames to a running VM's image replaces the volume",
 		Caught: []string{stores.Newest, stores.Kept}, Harder: onStorage,
+	},
+	{
+		Name: "RemovalWithoutLock", What: "a server that has lost the lock of the backups continues to remove snapshots",
+		Caught: []string{backups.Kept}, Harder: onRepository,
+	},
+	{
+		Name: "PruneDespiteMissing", What: "a pruning frees the data of a backup that has vanished",
+		Caught: []string{backups.Kept}, Harder: onRepository,
+	},
+	{
+		Name: "PieceNotVerified", What: "a restore does not compare a piece with its hash",
+		Caught: []string{backups.Exact}, Harder: onRepository,
+	},
+	{
+		Name: "OlderBackupUnasked", What: "a restore takes an older backup in place of one that has vanished",
+		Caught: []string{backups.Chosen}, Harder: onRepository,
 	},
 	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
 	{Name: "SyncCoversLaterWrites", What: "a sync answers the flushes that have arrived while it ran", Caught: losesWrites, Harder: sim.Copies},

@@ -12,6 +12,8 @@
 // complete it. Its summary is repeated in its tags, so that one command lists all backups. Backups share the snapshots
 // of images, of systems and of unchanged volumes. Snapshots with other tags belong to other programs, and are never touched.
 //
+// All I/O goes through [Parts], so the simulator runs this package over a restic in memory.
+//
 // # Pieces
 //
 // restic cuts a large file where its content suggests, and one changed block then costs about 1.5 MiB and a read of

@@ -77,6 +77,7 @@ func (c *Client) FullID(ctx context.Context, shortID string) (string, error) {
 }
 
 // Paths streams the absolute paths of a snapshot's files and directories, one on each line, sorted by name.
+// restic 0.14 prints nothing and succeeds if it can't load the snapshot.
 func (c *Client) Paths(ctx context.Context, snapshot string) io.ReadCloser {
 	return c.start(ctx, command{args: []string{"ls", "--no-lock", "--", snapshot}})
 }

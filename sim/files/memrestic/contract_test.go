@@ -99,13 +99,16 @@ func testContract(t *testing.T, client repository.Restic) {
 	wantCause(t, err, restic.ErrDamaged)
 	_, err = client.ReadFile(ctx, firstID, "/a/1")
 	wantCause(t, err, restic.ErrDamaged)
-	_, err = io.ReadAll(client.Paths(ctx, firstID))
-	wantCause(t, err, restic.ErrDamaged)
 	_, err = client.FullID(ctx, first.ShortID)
 	wantCause(t, err, restic.ErrDamaged)
 	_, err = client.StoreDir(ctx, dir, firstID, "orphan")
 	wantCause(t, err, restic.ErrDamaged)
 	wantCause(t, client.Restore(ctx, firstID, t.TempDir(), []string{"/a"}), restic.ErrDamaged)
+
+	t.Log("a missing snapshot has no paths, but only some versions of restic report an error")
+	if paths, _ := io.ReadAll(client.Paths(ctx, firstID)); len(paths) > 0 {
+		t.Errorf("the paths are %q", paths)
+	}
 
 	t.Log("the error of a stream's writer is the result")
 	_, err = client.StoreStream(ctx, func(context.Context, io.Writer) error { return io.ErrUnexpectedEOF }, "stream", "cut")

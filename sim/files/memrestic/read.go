@@ -81,11 +81,15 @@ func (c *Client) withSnapshot(ctx context.Context, command, id string, read func
 	})
 }
 
-// Paths returns the paths of a snapshot's files and directories.
+// Paths returns the paths of a snapshot's files and directories. restic 0.14 only warns if it can't load the snapshot.
 func (c *Client) Paths(ctx context.Context, id string) io.ReadCloser {
 	var paths []string
-	err := c.withSnapshot(ctx, "ls", id, func(snapshot *Snapshot) error {
-		for _, f := range snapshot.files {
+	err := c.run(ctx, "ls", func() error {
+		var files []file
+		if snapshot, err := c.load(id); err == nil {
+			files = snapshot.files
+		}
+		for _, f := range files {
 			for name := f.path; name != "/"; name = path.Dir(name) {
 				paths = append(paths, name+"\n")
 			}

@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -22,6 +23,8 @@ type rates struct {
 	files float64
 	// skip is the probability that the host skips a share, and garble that a fetched file changes on the server's disk.
 	skip, garble float64
+	// vanish is the probability that the repository gets a fault during a check, which may take hours.
+	vanish float64
 	// focus names a command at which the first four faults are much more likely.
 	focus string
 }
@@ -37,6 +40,7 @@ func drawRates(random *rand.Rand) rates {
 		files:      chance.Pick(random, 0, 0, 0.3),
 		skip:       chance.Pick(random, 0, 0.2, 0.5),
 		garble:     chance.Pick(random, 0, 0.1),
+		vanish:     chance.Pick(random, 0, 0, 0.03),
 		focus:      chance.Pick(random, "forget", "forget", "forget", "check", "prune", "backup", "capture", "export"),
 	}
 }
@@ -80,6 +84,8 @@ func (p *process) pause(command string, stage memrestic.Stage) error {
 	case command == "snapshots" && stage == memrestic.Starting && p.onListing != nil:
 		p.onListing()
 		p.onListing = nil
+	case command == "check" && chance.Occurs(p.Random, p.rates.vanish):
+		p.disturbTarget()
 	case command == "restore" && stage == memrestic.Ending && chance.Occurs(p.Random, p.rates.garble):
 		p.garbleFetchedFile()
 	}
@@ -177,6 +183,9 @@ func (t *trial) disturbTarget() {
 		return
 	}
 	snapshot := chance.Pick(t.Random, t.target.Snapshots...)
+	if len(t.records) > 0 && t.Random.IntN(3) > 0 {
+		snapshot = cmp.Or(t.target.Find(t.drawRecent().id), snapshot)
+	}
 	backup := t.recordOf(snapshot.ID)
 
 	switch t.Random.IntN(8) {
@@ -200,6 +209,14 @@ func (t *trial) disturbTarget() {
 			t.CountEvent("SnapshotMislaid")
 			snapshot.IsMislaid = true
 		}
+	}
+}
+
+// disturbAndRestore is what happens when a user needs a backup before any task has noticed its loss.
+func (t *trial) disturbAndRestore() {
+	t.disturbTarget()
+	for range 3 {
+		t.restore()
 	}
 }
 

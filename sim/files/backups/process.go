@@ -119,7 +119,6 @@ func (p *process) record(op *logv1.RecordBackupOp) error {
 	}
 
 	if p.apply(&logv1.Command{IfSession: p.lockSession, Op: &logv1.Command_RecordBackup{RecordBackup: op}}).GetError() != nil {
-		p.cancel(errLostLock)
 		return errLostLock
 	}
 	return nil

@@ -33,7 +33,7 @@ func (t *trial) restore() {
 	if len(t.records) == 0 {
 		return
 	}
-	example := chance.Pick(t.Random, t.records[max(len(t.records)-10, 0):]...)
+	example := chance.Pick(t.Random, t.drawRecent(), t.drawRecent(), chance.Pick(t.Random, t.records...))
 
 	req := &blixardv1.RestoreBackupRequest{Kind: kindProject, Name: project}
 	switch {

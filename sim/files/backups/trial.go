@@ -84,6 +84,7 @@ var optionalSteps = []step{
 	{3, (*trial).passTime},
 	{2, (*trial).jumpClock},
 	{1, (*trial).disturbTarget},
+	{1, (*trial).disturbAndRestore},
 }
 
 // Run runs one trial.
@@ -111,7 +112,11 @@ func Run(base *trials.Trial) {
 
 	for range chance.Pick(t.Random, 30, 50, 80) {
 		chance.Pick(t.Random, menu...).run(t)
-		if t.Random.IntN(10) == 0 {
+		if slices.ContainsFunc(t.processes, (*process).hasLostLock) && t.Random.IntN(3) > 0 { // a successor begins at once
+			t.write()
+			t.work()
+		}
+		if t.Random.IntN(8) == 0 {
 			t.repairTarget()
 		}
 		if t.HasFailed {

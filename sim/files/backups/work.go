@@ -105,8 +105,7 @@ func (t *trial) deleteBackups() {
 	if t.lockHolder() != nil || len(t.records) == 0 {
 		return
 	}
-	recent := t.records[max(len(t.records)-6, 0):]
-	example := chance.Pick(t.Random, recent...)
+	example := t.drawRecent()
 	name := chance.Pick(t.Random, example.id, cmp.Or(example.subject.Name, project), t.drawName())
 
 	t.start(chance.Pick(t.Random, t.servers[:]...), fmt.Sprintf("deletion of %.9s", name), func(p *process) error {
@@ -128,6 +127,11 @@ func (t *trial) deleteBackups() {
 		}
 		return err
 	})
+}
+
+// drawRecent returns one of the last backups. There must be one.
+func (t *trial) drawRecent() *record {
+	return chance.Pick(t.Random, t.records[max(len(t.records)-5, 0):]...)
 }
 
 func (t *trial) drawName() string {

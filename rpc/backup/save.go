@@ -30,7 +30,7 @@ type Keys interface {
 	Open(ctx context.Context, label string, encrypted []byte) ([]byte, error)
 }
 
-// Keyring has the lines of secrets.key, as [hostkey.Keyring] does.
+// Keyring has the lines of secrets.key, as hostkey.Keyring does.
 type Keyring interface {
 	Secrets() ([]string, error)
 }

@@ -18,20 +18,25 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/backup/repository"
-	"github.com/blixard/blixard/rpc/hostapi"
 )
 
-// Hosts has the methods of [hostapi.Client] that receive data.
+// Hosts has the methods of hostapi.Client that receive data.
 type Hosts interface {
 	WriteDisk(ctx context.Context, host *logv1.Node, volumeUID string, next func() (*logv1.VolumeData, error)) (leftOut []string, _ error)
 	WriteClosure(ctx context.Context, host *logv1.Node, storePath string, export io.Reader) error
+}
+
+// Artifacts has the methods of hostapi.Artifacts that receive an image.
+type Artifacts interface {
+	Has(digest string) (size uint64, ok bool)
+	Put(ctx context.Context, r io.Reader, digest string, size uint64) error
 }
 
 // Populator copies from one repository, which it only reads.
 type Populator struct {
 	Store      backend.Store
 	Hosts      Hosts
-	Artifacts  hostapi.Artifacts
+	Artifacts  Artifacts
 	Repository *repository.Repository
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/rpc/backup/populate"
 	"github.com/blixard/blixard/rpc/backup/repository"
 	"github.com/blixard/blixard/rpc/backup/restore"
-	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
@@ -151,10 +150,9 @@ func (p *process) readSelection(repo *repository.Repository, selection *restore.
 	return nil
 }
 
-// receiver is a host and a store of images that have nothing, and verify nothing. A restore calls no other methods.
+// receiver is a host and a store of images that have nothing, and verify nothing. Volumes arrive without WriteDisk.
 type receiver struct {
 	populate.Hosts
-	hostapi.Artifacts
 	content string
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -118,9 +119,6 @@ func (w *env) checkersInOrder() []checker {
 	if !w.skipsCostly {
 		checkers = append(checkers, &plansChecker{}, &deltasChecker{}, &trialsChecker{})
 	}
-	if w.losesRecords() {
-		checkers = slices.DeleteFunc(checkers, expectsIntactRecords)
-	}
 	if w.hasFaultyBuilds() {
 		return slices.DeleteFunc(checkers, expectsAllTasks)
 	}
@@ -137,19 +135,9 @@ func expectsAllTasks(c checker) bool {
 	return isPrompt
 }
 
-// losesRecords reports whether the hosts of this world may lose the records or the run directories of their VMs.
-func (w *env) losesRecords() bool {
-	return w.Rates.RecordFails > 0 || w.Rates.RecordLost > 0 || w.Rates.RunDirLost > 0
-}
-
-// expectsIntactRecords reports whether a checker requires that a host remembers why and how each instance has started and
-// ended. A host that has lost those facts restarts the VM.
-func expectsIntactRecords(c checker) bool {
-	switch c.(type) {
-	case *contractChecker, *policyChecker, *undisturbedChecker, *delaysChecker, *graceChecker, *shutdownsChecker:
-		return true
-	}
-	return false
+// excusesDamagedRecord reports whether a machine, which may be nil, can have forgotten why and how a VM has started or ended.
+func (w *env) excusesDamagedRecord(machine *world.Machine, uid string) bool {
+	return w.Excuses(exemption.DamagedRecord, machine != nil && machine.DamagedRecords[uid])
 }
 
 // on subscribes to an event.

@@ -1,8 +1,13 @@
 package check
 
 import (
+	"maps"
+	"slices"
+	"strings"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/exemption"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/executor/hosttest"
 )
@@ -34,7 +39,11 @@ func (ck *contractChecker) subscribe(w *env) {
 func (ck *contractChecker) onObservation(w *env, m *world.Machine, o core.Observed) {
 	w.checks["contract"]++
 	for _, why := range ck.contractOf(m).Observed(vmm.Observed(o)) {
-		w.FailRun("a host keeps its contract", "%s: %s", m.Name, why)
+		// A violation names its VM by the uid.
+		isAboutDamagedVM := slices.ContainsFunc(slices.Sorted(maps.Keys(m.DamagedRecords)), func(uid string) bool { return strings.Contains(why, uid) })
+		if !w.Excuses(exemption.DamagedRecord, isAboutDamagedVM) {
+			w.FailRun("a host keeps its contract", "%s: %s", m.Name, why)
+		}
 	}
 }
 

@@ -124,9 +124,9 @@ func (w *env) waitsForPort(state *cluster.State, vm *logv1.VM) bool {
 
 	dir, hasDir := host.Dirs.Get(vm.Uid)
 	hasMovedHere := placedAt(vm) == vm.Migration.GetId()
-	hasRun := !hasDir || !dir.HasNeverRun() || hasMovedHere
+	hasNeverRun := hasDir && (dir.HasNeverRun() || dir.HasFailedOnlyAtPorts())
 	needsDisks := vm.Placement.HasDisks || vm.Restore != nil || len(w.Newest.MissingDisks(vm)) > 0
-	if hasRun || needsDisks {
+	if !hasNeverRun || hasMovedHere || needsDisks {
 		return true
 	}
 

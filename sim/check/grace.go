@@ -128,12 +128,16 @@ func (ck *graceChecker) mayKillAtOnce(w *env, daemon *world.Daemon, dir *world.D
 	guest := dir.Guest
 	isReverted := kill.Assignment.GetRestore().GetIndex() > dir.Restored
 
+	isPaused := guest.Paused || guest.Halted
+
 	// The state must confirm the daemon's view.
 	isAssigned := kill.Assignment.GetIncarnation().GetIndex() == guest.Instance.Index
 	isMisplaced := w.whyMisplaced(guest, w.Newest.VMByUID(dir.UID)) != ""
 	hasLostPlace := !isAssigned && (isMisplaced || w.Newest.Nodes[machine.ID].GetLost())
 
 	return w.mayNotContinue(dir, kill) ||
+		w.Excuses(exemption.KillWithoutRunDir, dir.IsCutOff()) ||
+		w.Excuses(exemption.KillWithoutRecord, machine.LostRecords[dir.UID] > 0 && isPaused) ||
 		w.Excuses(exemption.KillForRevert, isReverted) ||
 		w.Excuses(exemption.KillWithoutAssignment, hasLostPlace) ||
 		w.Excuses(exemption.KillAfterBootTimeout, hasBootTimedOut(guest))

@@ -22,6 +22,8 @@ type instancesChecker struct {
 type fork struct {
 	machine *world.Machine
 	node    uint64
+	// lostRecords is how often the machine had lost the record of the VM before.
+	lostRecords int
 }
 
 func (ck *instancesChecker) subscribe(w *env) {
@@ -37,11 +39,12 @@ func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
 	// A host counts the attempts on its disk, so a clone of that disk repeats the later numbers of its original.
 	earlier, isRepeated := ck.forks[guest.Instance]
 	isOnClone := earlier.node == guest.Machine.ID && earlier.machine != guest.Machine
-	isForgotten := earlier.machine == guest.Machine && guest.Machine.LostRecords[guest.Instance.UID]
+	lostRecords := guest.Machine.LostRecords[guest.Instance.UID]
+	isForgotten := earlier.machine == guest.Machine && lostRecords > earlier.lostRecords
 	if isRepeated && !w.Excuses(exemption.OldCloneOfHost, isOnClone) && !w.Excuses(exemption.LostRecord, isForgotten) {
 		w.FailRun("an instance is forked once", "%s: %s runs a second time", guest.Machine.Name, guest.Instance)
 	}
-	ck.forks[guest.Instance] = fork{guest.Machine, guest.Machine.ID}
+	ck.forks[guest.Instance] = fork{guest.Machine, guest.Machine.ID, lostRecords}
 
 	// A shim without a lease page needs no timer.
 	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" && !guest.IsFreezeRequested {

@@ -76,6 +76,10 @@ func (ck *policyChecker) checkFinished(w *env, latest *newest.State, vm *logv1.V
 	case hasMovedOffline(vm) && vm.FinishedRun == finished.FinishedRun: // its user has moved the disks, and the VM stays finished
 		ck.finished[vm.Uid] = vm
 	case vm.Placement != nil && placedAt(finished) != placedAt(vm):
+		if w.excusesDamagedRecord(w.ByID(finished.Placement.GetNodeId()), vm.Uid) {
+			delete(ck.finished, vm.Uid)
+			return
+		}
 		w.FailRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s",
 			latest.Index, vm.Name, vm.Placement.Node, finished.Placement.Node, vm.Spec.RestartPolicy)
 	}
@@ -197,7 +201,8 @@ func (ck *policyChecker) onGuestStart(w *env, guest *world.Guest) {
 
 	// The host may not have the newest spec yet, so all three policies must forbid the restart.
 	forbids := func(policy blixardv1.RestartPolicy) bool { return newest.ForbidsRestart(policy, exit.exitedCleanly) }
-	if forbids(guest.Dir.Policy) && forbids(exit.policy) && forbids(vm.GetSpec().GetRestartPolicy()) {
+	isForbidden := forbids(guest.Dir.Policy) && forbids(exit.policy) && forbids(vm.GetSpec().GetRestartPolicy())
+	if isForbidden && !w.excusesDamagedRecord(guest.Machine, uid) {
 		w.FailRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
 			guest.Machine.Name, guest.Instance, exit.run, exit.instance, exit.exitedCleanly, exit.policy)
 	}
@@ -218,7 +223,7 @@ func (ck *policyChecker) checkRestartLimit(w *env, vm *logv1.VM, guest *world.Gu
 
 	run := policyRun{uid: vm.Uid, incarnation: guest.Instance.Index, run: exit.run, spec: exit.spec}
 	ck.restarts[run]++
-	if ck.restarts[run] > limit {
+	if ck.restarts[run] > limit && !w.excusesDamagedRecord(guest.Machine, vm.Uid) {
 		w.FailRun("restarts follow the policy", "%s: %s exceeds the %d restarts of run %d",
 			guest.Machine.Name, guest.Instance, limit, exit.run)
 	}

@@ -148,7 +148,8 @@ func (ck *shutdownsChecker) checkNoFailure(w *env, old, vm *logv1.VM) {
 		return
 	}
 
-	if placedAt(vm) == stopped.Index && wasAskedToStop(w.ByID(vm.Placement.NodeId), stopped) {
+	host := w.ByID(vm.Placement.NodeId)
+	if placedAt(vm) == stopped.Index && wasAskedToStop(host, stopped) && !w.excusesDamagedRecord(host, vm.Uid) {
 		w.FailRun(isNoFailure, "index %d: a shutdown has stopped %s, and its status is %v", w.Newest.Index, stopped, status)
 	}
 }

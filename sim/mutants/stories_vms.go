@@ -118,9 +118,6 @@ func targetDiesLoaded(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
-// losesRecords is a world whose checkers expect lost records.
-var losesRecords = sim.Config{Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, RecordLost: 1e-9}}}
-
 // A source loses its record after the handover. Its next daemon stores a substitute, and crashes too.
 func sourceLosesRecord(s *sim.Story) {
 	from, _ := migrateUntilHandover(s)

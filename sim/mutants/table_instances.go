@@ -133,7 +133,7 @@ var instanceBugs = []Mutant{
 	},
 	{
 		Name: "SubstituteTrusted", What: "the stored substitute for a lost record lets a stopped guest resume",
-		Caught: []string{handed, twoInstances}, Story: sourceLosesRecord, Config: losesRecords,
+		Caught: []string{handed, twoInstances}, Story: sourceLosesRecord,
 	},
 	{
 		Name: "HypervisorPausesGuest", What: "cloud-hypervisor pauses the guest for the last pass, and so resumes it when the stream ends",

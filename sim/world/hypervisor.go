@@ -484,6 +484,7 @@ func (d *Dir) forgetAttempt() {
 func (m *Machine) recordAttempt(dir *Dir, a vmm.Action) {
 	spec := a.Assignment.GetSpec()
 	dir.Record = dir.NextAttempt(a, pageDir(a.Host), m.BootID)
+	dir.chancesToRun++
 	dir.awaitsGuest = a.Verb == vmm.Receive
 	dir.Policy = spec.GetRestartPolicy()
 	dir.forks = spec.GetProcess() != nil
@@ -519,6 +520,7 @@ func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason
 		return vocab.StartFailed, err.Error()
 	}
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
+		dir.chancesToRun--
 		return vocab.PortTaken, err
 	}
 	if d.Machine.failsWithNewKernel("KernelNotLoaded", a) {

@@ -64,8 +64,10 @@ type Machine struct {
 	Pages  map[string]*shim.Page // by path; in memory
 
 	Templates map[string]*Template // by name
-	// LostRecords has the uids of the VMs of which the machine has ever lost a record.
-	LostRecords map[string]bool
+	// LostRecords counts, by uid, how often the machine has lost the record of a VM.
+	LostRecords map[string]int
+	// DamagedRecords has the uids of the VMs whose record or run directory has ever had a fault on the machine.
+	DamagedRecords map[string]bool
 
 	directories         []string // that VMs share, outside of the shared paths
 	withdrawsSharedPath bool     // see drawSharedPaths
@@ -148,7 +150,8 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 		w:                 w,
 		Pages:             map[string]*shim.Page{},
 		Templates:         map[string]*Template{},
-		LostRecords:       map[string]bool{},
+		LostRecords:       map[string]int{},
+		DamagedRecords:    map[string]bool{},
 		MaxClusterVersion: cluster.MaxClusterVersion,
 	}
 

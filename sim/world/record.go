@@ -27,6 +27,9 @@ type dirRecord struct {
 	isAlive  bool // the daemon has not recorded the end of its instance yet
 	wasReady bool // the daemon has reported the guest of that instance as ready
 
+	// chancesToRun counts the attempts that have not failed at a port, and the adoptions, after which a daemon is in doubt.
+	chancesToRun int
+
 	hasStartFile bool
 	isRunDirLost bool
 	isCutOff     bool // the daemon has started after that loss
@@ -45,10 +48,17 @@ func (d *Dir) record() *vmrecord.Record {
 	return &d.Record
 }
 
+// IsCutOff reports whether the daemon has started after the loss of the run directory, and so can't reach the hypervisor.
+func (d *Dir) IsCutOff() bool { return d.isCutOff }
+
+// HasFailedOnlyAtPorts reports whether one daemon has seen all attempts fail at a taken port, whatever the record shows.
+func (d *Dir) HasFailedOnlyAtPorts() bool { return d.chancesToRun == 0 }
+
 // storeOf returns the function that writes the record of a directory.
 func (m *Machine) storeOf(dir *Dir) vmrecord.Store {
 	return func(next vmrecord.Record) error {
 		if _, fails := m.w.DrawFailpoint("RecordFails", m.Place(), m.w.Rates.RecordFails, 0, 0); fails {
+			m.DamagedRecords[dir.UID] = true
 			return errRecordFails
 		}
 		return dir.writeRecord(next)
@@ -97,9 +107,11 @@ func (m *Machine) checkExit(dir *Dir) (isAlive bool) {
 func (m *Machine) adoptRecord(dir *Dir) {
 	if _, isLost := m.w.DrawFailpoint("RecordLost", m.Place(), m.w.Rates.RecordLost, 0, 0); isLost {
 		dir.stored = nil
-		m.LostRecords[dir.UID] = true
+		m.LostRecords[dir.UID]++
+		m.DamagedRecords[dir.UID] = true
 	}
 	dir.isCutOff = dir.isRunDirLost
+	dir.chancesToRun++
 
 	found := vmrecord.Found{UID: dir.UID, BootID: m.BootID, Stored: dir.stored, Traces: dir.traces()}
 	if dir.hasStartFile {
@@ -148,6 +160,7 @@ func (g *Guest) drawRunDirLoss() {
 	m.RunLater(int64(after), func() {
 		if g.isAlive() {
 			m.w.TraceText(m, "the run directory of VM "+g.Instance.String()+" is deleted")
+			m.DamagedRecords[g.Instance.UID] = true
 			g.Dir.isRunDirLost = true
 			g.Dir.hasStartFile = false
 		}

@@ -26,6 +26,24 @@ var (
 		Page:     "spec/promises.md",
 		Sentence: "The host restarts the VM, even one that had finished, and may count its attempts from 1 again.",
 	})
+	DamagedRecord = add(Exemption{
+		Name:     "DamagedRecord",
+		Excuses:  "A host forgets the start or the end of a VM whose record it has lost or failed to write, or whose run directory was deleted.",
+		Page:     "spec/promises.md",
+		Sentence: "The host restarts the VM, even one that had finished, and may count its attempts from 1 again.",
+	})
+	KillWithoutRunDir = add(Exemption{
+		Name:     "KillWithoutRunDir",
+		Excuses:  "A host kills a guest that it can't reach, because the run directory was deleted before the daemon started.",
+		Page:     "spec/promises.md",
+		Sentence: "After a restart of the daemon, the host can't reach that hypervisor, so it kills the VM after two minutes and starts it again.",
+	})
+	KillWithoutRecord = add(Exemption{
+		Name:     "KillWithoutRecord",
+		Excuses:  "A host that has lost its record of a VM kills the paused guest at once.",
+		Page:     "spec/promises.md",
+		Sentence: "A guest that is paused then is killed without a grace period.",
+	})
 	KillAfterFence = add(Exemption{
 		Name:     "KillAfterFence",
 		Excuses:  "A host kills a suspended guest that should run, without a grace period.",

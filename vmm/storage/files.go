@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -45,13 +44,8 @@ func mayExist(fsys vfs.FS, path string) bool {
 	return exists || err != nil
 }
 
-// isUnknown reports whether an error leaves open what a file is or has, as EIO and EMFILE do. Each other error shows that
-// the file is missing or damaged, so that a second attempt would find the same.
-func isUnknown(err error) bool {
-	number, isOfKernel := errors.AsType[unix.Errno](err)
-	lasting := []unix.Errno{unix.ENOENT, unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.ENXIO, unix.EACCES}
-	return isOfKernel && !slices.Contains(lasting, number)
-}
+// isUnknown is short for hostfs.IsUnknown.
+func isUnknown(err error) bool { return hostfs.IsUnknown(err) }
 
 // removeTemporary removes what an operation has left under a temporary name. After a success, that name is gone already.
 func removeTemporary(fsys vfs.FS, path string) {

@@ -154,6 +154,10 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 	report, err := v.inspect(uid)
 	if report == nil {
 		report = &logv1.VolumeReport{Uid: uid}
+		if isUnknown(err) {
+			v.keepIdentity(report)
+			v.pending[uid] = true
+		}
 	}
 	report.Absent = errors.Is(err, ErrMissing) && !isReplicated && keyErr == nil
 
@@ -182,6 +186,24 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 
 	report.Error = strings.ToValidUTF8(report.Error, "?") // as protobuf requires
 	return listedVolume{report: report, fileBytes: fileBytes, isReplicated: isReplicated, keys: keys}
+}
+
+// keepIdentity completes the report about a volume whose record can't be read now, if the last report was about the desired
+// copy. With the id 0, the cluster would take a volume that has moved for another file, and so for lost or deleted.
+func (v *Volumes) keepIdentity(report *logv1.VolumeReport) {
+	last := v.listed[report.Uid].report
+	desired := v.desired[report.Uid]
+	if last == nil || last.Absent || last.CopyId != desired.GetCopyId() {
+		return
+	}
+	if last.Arriving && isMirror(desired) { // the copy may have arrived since, and the cluster removes an arriving mirror
+		return
+	}
+
+	report.Name = last.Name
+	report.Format = last.Format
+	report.CopyId = last.CopyId
+	report.Arriving = last.Arriving
 }
 
 // keepFirstError stores err in a report, unless that has an error already.

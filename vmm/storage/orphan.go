@@ -57,6 +57,9 @@ type Orphans struct {
 
 	trashDir string
 	trash    trashIndex
+
+	unfinishedMu sync.Mutex
+	unfinished   []string // the temporary directories of failed calls of Add that may have the data
 }
 
 // newOrphans returns the orphaned files below the directory state. From then on, volumes moves the files that it
@@ -126,13 +129,16 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	data := filepath.Join(tmp, orphanData)
 	if err := durable.RenameIn(l.sys, path, data); err != nil {
 		// If only the sync has failed, the data are in tmp, and keep their description.
-		if !mayExist(l.sys, data) {
+		if mayExist(l.sys, data) {
+			l.noteUnfinished(tmp)
+		} else {
 			err = errors.Join(err, l.sys.Remove(filepath.Join(tmp, orphanFile)), l.sys.Remove(tmp))
 		}
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 	warnIfError(l.log, "failed to change the owner of an orphaned disk", l.sys.Reclaim(data))
 	if err := durable.RenameIn(l.sys, tmp, dir); err != nil {
+		l.noteUnfinished(tmp)
 		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 
@@ -144,6 +150,24 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --orphaned' shows it",
 		"id", id, "vm", orphan.VM, "uid", orphan.VMUID, "disk", orphan.Disk, "why", orphan.Reason)
 	return nil
+}
+
+func (l *Orphans) noteUnfinished(tmp string) {
+	l.unfinishedMu.Lock()
+	defer l.unfinishedMu.Unlock()
+	l.unfinished = append(l.unfinished, tmp)
+}
+
+// finishAdds completes the failed calls of Add, as the next daemon would. No caller repeats them, because the data have left
+// their path. The period of such a disk in the trash begins only with the next daemon.
+func (l *Orphans) finishAdds() {
+	l.unfinishedMu.Lock()
+	defer l.unfinishedMu.Unlock()
+	l.unfinished = slices.DeleteFunc(l.unfinished, func(tmp string) bool {
+		err := recoverOrphan(l.sys, tmp)
+		warnIfError(l.log, "failed to list an orphaned disk", err)
+		return err == nil
+	})
 }
 
 // AddUnlessEmpty is Add for a path that may be missing. A path without any data is removed instead.
@@ -238,6 +262,8 @@ func (l *Orphans) List() ([]*logv1.OrphanedDisk, error) {
 
 // ListWithTrash returns all disks that no VM uses. Those in the trash have an ExpireTime.
 func (l *Orphans) ListWithTrash() (list []*logv1.OrphanedDisk, _ error) {
+	l.finishAdds()
+
 	for _, root := range []string{l.trashDir, l.root} {
 		entries, err := l.sys.ReadDir(root)
 		if err != nil {

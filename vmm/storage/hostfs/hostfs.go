@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -75,4 +76,12 @@ func MoveAll(from, to string) error {
 		err = errors.Join(err, renameErr)
 	}
 	return err
+}
+
+// IsUnknown reports whether an error leaves open what a file is or has, as EIO and EMFILE do. Each other error shows that
+// the file is missing or damaged, so that a second attempt would find the same.
+func IsUnknown(err error) bool {
+	number, isOfKernel := errors.AsType[syscall.Errno](err)
+	lasting := []syscall.Errno{syscall.ENOENT, syscall.ENOTDIR, syscall.EISDIR, syscall.ELOOP, syscall.ENXIO, syscall.EACCES}
+	return isOfKernel && !slices.Contains(lasting, number)
 }

@@ -35,6 +35,8 @@ var ErrNoSecret = errors.New("the file " + KeyringFile + " does not have the sec
 type Keyring struct {
 	path string
 	mu   sync.Mutex
+
+	hasFailedWrite bool // guarded by mu: the file may not be durable
 }
 
 // NewKeyring returns the keyring in a directory. The file is read at each use.
@@ -156,11 +158,14 @@ func (r *Keyring) edit(change func([]string) []string) error {
 	}
 
 	after := change(slices.Clone(before))
-	if slices.Equal(before, after) {
-		return nil
+	switch {
+	case !slices.Equal(before, after):
+		err = durable.WriteFile(r.path, []byte(strings.Join(after, "\n")+"\n"), 0o600)
+	case r.hasFailedWrite: // if only its last sync has failed, the file has the new lines, and a power cut can take them back
+		err = durable.SyncDir(filepath.Dir(r.path))
 	}
-	content := strings.Join(after, "\n") + "\n"
-	if err := durable.WriteFile(r.path, []byte(content), 0o600); err != nil {
+	r.hasFailedWrite = err != nil
+	if err != nil {
 		return fmt.Errorf("store the keyring: %w", err)
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
@@ -25,6 +27,15 @@ func (h *Host) adoptVMs() ([]*vm, error) {
 		return nil, fmt.Errorf("list the VMs of this host: %w", err)
 	}
 
+	// An adoption can't be undone, so all records are read first.
+	records := make([]*record, len(uids))
+	for i, uid := range uids {
+		records[i], err = readRecordToAdopt(h.paths.stateOf(uid), h.cfg.Log)
+		if err != nil {
+			return nil, err
+		}
+	}
+
 	found := make([]*vm, len(uids))
 	slots := make(chan struct{}, maxParallelAdoptions)
 	var adoptions sync.WaitGroup
@@ -33,7 +44,7 @@ func (h *Host) adoptVMs() ([]*vm, error) {
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			found[i] = h.newVM(uid)
-			found[i].adoptInstance()
+			found[i].adoptInstance(records[i])
 		})
 	}
 	adoptions.Wait()
@@ -93,13 +104,22 @@ func (h *Host) listUIDsOfRunDirs() ([]string, error) {
 	return uids, nil
 }
 
-// adoptInstance recovers a VM's state from its record, run directory and shim when the daemon
-// starts.
-func (v *vm) adoptInstance() {
-	rec, err := readRecord(v.paths.State)
-	if err != nil {
-		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
+// readRecordToAdopt returns the record in a state directory, or nil if it is missing or damaged. A failed read is an error,
+// because the adoption would replace an intact record with one that lacks the VM's volumes, its exit and its hand-over.
+func readRecordToAdopt(dir string, log *slog.Logger) (*record, error) {
+	rec, err := readRecord(dir)
+	if hostfs.IsUnknown(err) {
+		return nil, fmt.Errorf("read the record of a VM: %w; if the file stays unreadable, delete it, which keeps the VM's disks", err)
 	}
+	if err != nil {
+		log.Warn("failed to read the record of a VM; using its run directory instead", "dir", dir, "err", err)
+	}
+	return rec, nil
+}
+
+// adoptInstance recovers a VM's state from its record, run directory and shim when the daemon
+// starts. The record may be nil.
+func (v *vm) adoptInstance(rec *record) {
 	found := vmrecord.Found{UID: v.uid, BootID: v.h.bootID, Stored: rec.core()}
 	if start, err := vmdir.ReadStart(v.paths.Run); err == nil {
 		found.Start = &start

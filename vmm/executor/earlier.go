@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -197,6 +198,38 @@ func EndEarlierHosts(ctx context.Context, cfg Config) error {
 
 		if err := endHost(ctx, cfg, layout{run: run}, earlier); err != nil {
 			return err
+		}
+	}
+	return checkNoEarlierInstanceIsLeft(ctx, cfg)
+}
+
+// unlockTimeout is how long a killed process may keep the lock of its state directory, after that of its run directory.
+const unlockTimeout = 2 * time.Second
+
+// checkNoEarlierInstanceIsLeft returns an error if an instance of another host still runs in cfg.StateDir, although no run
+// directory lists it. A user could otherwise confirm that the earlier host is off, and the VM would run twice.
+func checkNoEarlierInstanceIsLeft(ctx context.Context, cfg Config) error {
+	last, err := readStateRecord(cfg.StateDir)
+	isPresent := last.ClusterID == cfg.ClusterID && last.HostID == cfg.HostID
+	if err != nil || isPresent || last.HostID == "" {
+		return err
+	}
+	dirs, err := hostfs.List(storage.VMsDir(cfg.StateDir))
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, unlockTimeout)
+	defer cancel()
+	for _, dir := range dirs {
+		for {
+			err := storage.CheckDirUnlocked(vfs.OS, dir)
+			if !errors.Is(err, storage.ErrInUse) && !hostfs.IsUnknown(err) {
+				break
+			}
+			if !ctxtime.Sleep(ctx, 20*time.Millisecond) {
+				return fmt.Errorf("a VM of an earlier identity may run without its run directory: %w", err)
+			}
 		}
 	}
 	return nil

@@ -78,7 +78,12 @@ func (v *vm) runnerPathsOf(assignment *logv1.Assignment) (paths []runnerPath, er
 	for _, image := range bootspec.HostVolumes(assignment.Spec) {
 		paths = append(paths, runnerPath{Path: image})
 	}
-	for _, image := range nix.VolumeImages(assignment.Runner.StorePath) {
+
+	images, err := nix.VolumeImages(assignment.Runner.StorePath)
+	if err != nil {
+		return nil, err
+	}
+	for _, image := range images {
 		// The cluster would neither keep the VM on this host, nor notice that its backups lack the image.
 		if filepath.IsAbs(image) && !slices.Contains(bootspec.HostPaths(assignment.Spec), filepath.Clean(image)) {
 			return nil, advice.NameConfiguration.For(

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/executor/migrate"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // The snapshot of a Nix VM has the memory if the guest could also move live. Otherwise it has only the disks of the
@@ -92,24 +93,27 @@ func (v *vm) whyNoNixMemory(replacedImage string) string {
 
 // withSnapshotRunner returns the assignment of a start, for a revert with the runner of the snapshot. A host may have
 // built the same spec again since, with another result.
-func (v *vm) withSnapshotRunner(assignment *logv1.Assignment, from *logv1.RestoreFrom) *logv1.Assignment {
+func (v *vm) withSnapshotRunner(assignment *logv1.Assignment, from *logv1.RestoreFrom) (*logv1.Assignment, error) {
 	isRevert := from != nil && !from.Clone
 	if !isRevert {
-		return assignment
+		return assignment, nil
 	}
 
-	// restoreDisks reports an invalid uid and an unreadable manifest.
+	// restoreDisks reports an invalid uid and a missing or damaged manifest.
 	if storage.CheckUID(from.Uid) != nil {
-		return assignment
+		return assignment, nil
 	}
 	manifest, _, err := storage.ReadManifest(vfs.OS, v.h.snapshots.Dir(from.Uid))
+	if hostfs.IsUnknown(err) { // restoreDisks may succeed, and the old disks would then boot with the new runner
+		return nil, fmt.Errorf("read the manifest of the snapshot: %w", err)
+	}
 	if err != nil || manifest.Runner == "" {
-		return assignment
+		return assignment, nil
 	}
 
 	reverted := logv1.Shallow(assignment)
 	reverted.Runner = &logv1.Runner{StorePath: manifest.Runner}
-	return reverted
+	return reverted, nil
 }
 
 // nixResumeCommand returns the command of a runner that waits for the memory of the snapshot in dir.

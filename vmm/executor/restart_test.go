@@ -1,8 +1,11 @@
 package executor
 
 import (
+	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -10,6 +13,8 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -94,5 +99,52 @@ func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
 				t.Error("the next daemon reports that the guest never ran")
 			}
 		})
+	}
+}
+
+func TestOnlyAMissingOrDamagedRecordCountsAsLost(t *testing.T) {
+	t.Parallel()
+	log := slog.New(slog.DiscardHandler)
+	damaged := t.TempDir()
+	if err := os.WriteFile(filepath.Join(damaged, recordFile), []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range []string{t.TempDir(), damaged} {
+		if rec, err := readRecordToAdopt(dir, log); rec != nil || err != nil {
+			t.Errorf("%s: want a lost record, got %v, %v", dir, rec, err)
+		}
+	}
+
+	// Like EIO, ENAMETOOLONG shows nothing about the file.
+	if _, err := readRecordToAdopt(filepath.Join(damaged, strings.Repeat("x", 300)), log); err == nil {
+		t.Error("a failed read counts as a lost record")
+	}
+}
+
+func TestNewIdentityWaitsForAVMWithoutARunDirectory(t *testing.T) {
+	t.Parallel()
+	earlier := Config{ClusterID: "c", HostID: "1", StateDir: t.TempDir(), RunRoot: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+	dir := newLayout(&earlier).stateOf("1-1")
+	stored := hostRecord{ClusterID: earlier.ClusterID, HostID: earlier.HostID, Format: stateFormat}
+	if err := errors.Join(os.MkdirAll(dir, 0o700), vmdir.WriteJSON(earlier.StateDir, hostFile, stored)); err != nil {
+		t.Fatal(err)
+	}
+	lock, err := vmdir.Lock(dir) // as a hypervisor has it
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := EndEarlierHosts(t.Context(), earlier); err != nil {
+		t.Errorf("the same identity: %v", err)
+	}
+	later := earlier
+	later.HostID = "2"
+	if err := EndEarlierHosts(t.Context(), later); !errors.Is(err, storage.ErrInUse) {
+		t.Errorf("another identity, while the VM runs: %v", err)
+	}
+
+	vmdir.Unlock(lock)
+	if err := EndEarlierHosts(t.Context(), later); err != nil {
+		t.Errorf("another identity, after the VM has ended: %v", err)
 	}
 }

@@ -50,7 +50,10 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	if err != nil {
 		return err
 	}
-	action.Assignment = v.withSnapshotRunner(built, action.Restore)
+	action.Assignment, err = v.withSnapshotRunner(built, action.Restore)
+	if err != nil {
+		return err
+	}
 
 	if err := v.unlinkImages(); err != nil {
 		return err

@@ -119,7 +119,11 @@ func (v *vm) splitIntoVolumes(ctx context.Context, assignment *logv1.Assignment,
 		names = append(names, image.Disk)
 	}
 
-	if err := checkImagesExist(dir, slices.Concat(names, nix.VolumeImages(assignment.Runner.StorePath))); err != nil {
+	created, err := nix.VolumeImages(assignment.Runner.StorePath)
+	if err != nil {
+		return err
+	}
+	if err := checkImagesExist(dir, slices.Concat(names, created)); err != nil {
 		return err
 	}
 

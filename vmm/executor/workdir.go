@@ -87,7 +87,11 @@ func (v *vm) checkNoImageIsHidden(assignment *logv1.Assignment) error {
 		return nil
 	}
 
-	for _, image := range nix.VolumeImages(assignment.Runner.StorePath) {
+	images, err := nix.VolumeImages(assignment.Runner.StorePath)
+	if err != nil {
+		return err
+	}
+	for _, image := range images {
 		image = filepath.Clean(image)
 		if !bootspec.HasOwnDisk(assignment.Spec, image) && v.h.volumes.HasDiskOf(v.uid, image) {
 			return fmt.Errorf("the image %s is a disk of the VM, and spec generation %d would start with an empty one: "+

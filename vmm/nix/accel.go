@@ -9,7 +9,7 @@ var (
 
 // AsksForKVM reports whether the QEMU of a runner fails without KVM, unless later arguments override
 // its own. microvm.nix builds such a runner if microvm.cpu is not set.
-func AsksForKVM(runner string) bool { return kvmOption.Match(readScript(runner)) }
+func AsksForKVM(runner string) bool { return kvmOption.MatchString(Script(runner)) }
 
 // TriesKVM reports whether the QEMU of a runner opens /dev/kvm, unless later arguments override its own.
 func TriesKVM(runner string) bool { return AsksForKVM(runner) || scriptContains(runner, "accel=kvm") }
@@ -19,9 +19,9 @@ func NeedsKVM(runner string) bool { return AsksForKVM(runner) && !TakesArgs(runn
 
 // KernelArgs returns the kernel command line of a QEMU runner, or "" if its script computes it.
 func KernelArgs(runner string) string {
-	all := appendOption.FindAllSubmatch(readScript(runner), -1)
+	all := appendOption.FindAllStringSubmatch(Script(runner), -1)
 	if len(all) == 0 {
 		return ""
 	}
-	return string(all[len(all)-1][1]) // QEMU uses the last one
+	return all[len(all)-1][1] // QEMU uses the last one
 }

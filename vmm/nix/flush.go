@@ -15,7 +15,11 @@ var firecrackerConfig = regexp.MustCompile(`--config-file'? '?(/[^ ']+)`)
 // CheckFlushes returns an error if a runner tells Firecracker to drop the flushes of its guest. That is
 // also Firecracker's default, which the host replaces when it starts the runner.
 func CheckFlushes(runner string) error {
-	match := firecrackerConfig.FindSubmatch(readScript(runner))
+	script, err := readScript(runner)
+	if err != nil {
+		return err
+	}
+	match := firecrackerConfig.FindSubmatch(script)
 	if match == nil {
 		return nil
 	}
@@ -32,7 +36,11 @@ func CheckFlushes(runner string) error {
 			Cache    string `json:"cache_type"`
 		} `json:"drives"`
 	}
-	_ = json.Unmarshal(readSmallFile(configPath, unix.O_NOFOLLOW), &config) // Firecracker reports an invalid file
+	content, err := readSmallFile(configPath, unix.O_NOFOLLOW)
+	if err != nil {
+		return err
+	}
+	_ = json.Unmarshal(content, &config) // Firecracker reports an invalid file
 
 	for _, d := range config.Drives {
 		if !d.ReadOnly && d.Cache != "" && d.Cache != "Writeback" {

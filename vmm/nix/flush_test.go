@@ -27,3 +27,13 @@ func TestRunnerThatDropsFlushesIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestUnreadableScriptPassesNoCheck(t *testing.T) {
+	runner := filepath.Join(t.TempDir(), strings.Repeat("x", 300)) // like EIO, ENAMETOOLONG shows nothing about the file
+	if CheckFlushes(runner) == nil {
+		t.Error("the runner counts as one that flushes")
+	}
+	if _, err := VolumeImages(runner); err == nil {
+		t.Error("the runner counts as one without volumes")
+	}
+}

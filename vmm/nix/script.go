@@ -1,7 +1,6 @@
 package nix
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // maxScript is far larger than any real microvm-run.
@@ -100,29 +101,32 @@ func checkScripts(runner string) error {
 }
 
 // scriptContains reports whether a runner's microvm-run contains a string.
-func scriptContains(runner, word string) bool {
-	return bytes.Contains(readScript(runner), []byte(word))
+func scriptContains(runner, word string) bool { return strings.Contains(Script(runner), word) }
+
+// Script returns the text of a runner's microvm-run, or "" if it can't be read. A check that protects data uses readScript.
+func Script(runner string) string {
+	script, _ := readScript(runner) // such a check reports the error
+	return string(script)
 }
 
-// Script returns the text of a runner's microvm-run, or "" if it can't be read.
-func Script(runner string) string { return string(readScript(runner)) }
-
 // readScript returns the script that starts the hypervisor, or nil.
-func readScript(runner string) []byte {
+func readScript(runner string) ([]byte, error) {
 	return readSmallFile(filepath.Join(runner, "bin", "microvm-run"), 0)
 }
 
-// readSmallFile returns at most maxScript bytes of a regular file, or nil.
-func readSmallFile(path string, flags int) []byte {
+// readSmallFile returns at most maxScript bytes of a regular file. The result is nil without an error if there is no such file.
+func readSmallFile(path string, flags int) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|flags, 0) // a FIFO must not block the open
+	if hostfs.IsUnknown(err) {
+		return nil, err
+	}
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 	defer f.Close()
 
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return nil
+		return nil, err
 	}
-	text, _ := io.ReadAll(io.LimitReader(f, maxScript))
-	return text
+	return io.ReadAll(io.LimitReader(f, maxScript))
 }

@@ -55,7 +55,11 @@ func Shares(runner string) (list []Share, err error) {
 	}
 
 	// Only the script shows the 9p shares.
-	for _, match := range ninePShare.FindAllStringSubmatch(string(readScript(runner)), -1) {
+	script, err := readScript(runner)
+	if err != nil {
+		return nil, err
+	}
+	for _, match := range ninePShare.FindAllStringSubmatch(string(script), -1) {
 		source := match[1]
 		tag := match[2]
 		add(tag, source, "")
@@ -100,7 +104,7 @@ var (
 // syslog and outlives their failure. So the result lists the supervised programs, unless a flake has changed the script.
 func ShareServers(runner string) []string {
 	path := filepath.Join(runner, "bin", "virtiofsd-run")
-	script := readSmallFile(path, 0)
+	script, _ := readSmallFile(path, 0) // without its servers, the hypervisor fails to start
 	if script == nil {
 		return nil
 	}
@@ -122,7 +126,8 @@ func supervisedPrograms(script []byte, store string) (programs []string) {
 		return nil
 	}
 
-	for _, match := range supervisedProgram.FindAllSubmatch(readSmallFile(configPath, 0), -1) {
+	config, _ := readSmallFile(configPath, 0) // without programs, the script itself runs
+	for _, match := range supervisedProgram.FindAllSubmatch(config, -1) {
 		programs = append(programs, string(match[1]))
 	}
 	return programs

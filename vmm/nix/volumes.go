@@ -14,17 +14,22 @@ var (
 )
 
 // VolumeImages returns the paths of the volumes that a runner creates if they are missing: see FormatCommand.
-func VolumeImages(runner string) (images []string) {
-	for _, match := range imageTest.FindAllStringSubmatch(string(readScript(runner)), -1) {
+func VolumeImages(runner string) (images []string, _ error) {
+	script, err := readScript(runner)
+	if err != nil {
+		return nil, fmt.Errorf("list the volumes of the runner: %w", err)
+	}
+
+	for _, match := range imageTest.FindAllStringSubmatch(string(script), -1) {
 		images = append(images, match[1])
 	}
-	return images
+	return images, nil
 }
 
 // FormatCommand returns the part of a runner's script that creates a volume in the working directory and formats it.
 // microvm.nix writes that part for each volume with autoCreate (lib/volumes.nix).
 func FormatCommand(runner, image string) (argv []string, err error) {
-	script := string(readScript(runner))
+	script := Script(runner)
 	shell := interpreter.FindStringSubmatch(script)
 	imageBlock := regexp.MustCompile(`(?ms)^[ \t]*if \[ ! -e '` + regexp.QuoteMeta(image) + `' \]; then$.*?^[ \t]*fi$`)
 	blocks := imageBlock.FindAllString(script, -1)

@@ -3,6 +3,7 @@ package repository
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -66,11 +67,24 @@ func (r *Repository) commit(ctx context.Context, manifest *logv1.BackupManifest,
 	}
 
 	stored, err := r.parts.Restic.StoreDir(ctx, dir, "", tags...)
+	if stored.ShortID != "" && stored.NewFiles != len(files) {
+		return r.withdraw(ctx, stored, len(files))
+	}
 	if err != nil {
 		return err
 	}
 	manifest.Summary.Id, err = r.parts.Restic.FullID(ctx, stored.ShortID)
 	return err
+}
+
+// withdraw removes a snapshot that lacks some files of a manifest, and returns the error of its backup. The snapshot has the
+// tags of a backup, so the retention would keep it in the place of a complete one.
+func (r *Repository) withdraw(ctx context.Context, stored restic.Stored, files int) error {
+	failure := fmt.Sprintf("restic could read only %d of the %d files of the manifest on the server's disk", stored.NewFiles, files)
+	if err := r.parts.Restic.Forget(ctx, []string{stored.ShortID}); err != nil {
+		return fmt.Errorf("%s, and the unusable backup %.8s stays until you delete it: %w", failure, stored.ShortID, err)
+	}
+	return errors.New(failure)
 }
 
 // tagsOf returns the tags of a backup. Blixard reads only the format and the summary. The others select a backup with plain restic.

@@ -122,6 +122,9 @@ type Stored struct {
 
 // StoreDir stores the content of a directory as a snapshot. restic does not read a file that has the same path, size and
 // time of modification in the parent, which may be "". Tags have no commas.
+//
+// restic leaves out a file that it can't read, and still stores the snapshot. The result may then have both an id and an
+// error. That error is lost if restic is slow to remove its lock, so the caller must compare the numbers of files.
 func (c *Client) StoreDir(ctx context.Context, dir, parent string, tags ...string) (Stored, error) {
 	args := []string{"--force", "."}
 	if parent != "" {
@@ -217,7 +220,7 @@ func (c *Client) awaitSnapshot(ctx context.Context, cmd command, tags []string) 
 	timer := time.AfterFunc(3*time.Second, func() { stop(errLockStays) })
 	defer timer.Stop()
 	if _, err := io.Copy(io.Discard, stdout); err != nil && err != errLockStays {
-		return Stored{}, err
+		return stored, err
 	}
 	return stored, nil
 }
@@ -237,19 +240,6 @@ func (c *Client) Forget(ctx context.Context, snapshots []string) error {
 // Prune frees the space of the data that no snapshot has.
 func (c *Client) Prune(ctx context.Context) error {
 	return c.withLock(ctx, func() error { return c.run(ctx, command{args: []string{"prune"}}) })
-}
-
-// withLock runs a command that locks the repository. A killed process leaves its lock behind. Only
-// 'restic unlock' decides whether a lock is stale, because the removal of a live one can lose data.
-func (c *Client) withLock(ctx context.Context, run func() error) error {
-	if err := run(); !errors.Is(err, ErrLocked) {
-		return err
-	}
-
-	if err := c.run(ctx, command{args: []string{"unlock"}}); err != nil {
-		return err
-	}
-	return run()
 }
 
 func decode(out []byte, value any) error {

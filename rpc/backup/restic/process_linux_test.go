@@ -93,3 +93,12 @@ func TestTargetThatNeverRespondsIsUnreachable(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestIncompleteSnapshotIsReturnedWithTheError(t *testing.T) {
+	replaceRestic(t, `echo '{"snapshot_id": "12345678"}'; echo "Warning: at least one source file could not be read" >&2; exit 3`)
+
+	stored, err := newTestClient(t, "/mnt/backup").StoreDir(t.Context(), t.TempDir(), "")
+	if err == nil || stored.ShortID != "12345678" {
+		t.Errorf("got %+v, %v", stored, err)
+	}
+}

@@ -4,8 +4,8 @@
 // lets its owner pause or fail each command at each [Stage].
 //
 // As in restic, a command that writes has a shared lock, one that removes has an exclusive lock, and readers have none.
-// Snapshots share equal files, whose data stay until a pruning finds no snapshot with them. The package assumes that restic
-// never takes the lock of a living process for stale, and that it can read each file that was staged for it.
+// Snapshots share equal files, whose data stay until a pruning finds no snapshot with them. The package assumes that a
+// living process keeps its lock, which restic.Client ensures while that process renews it, and that each staged file is readable.
 package memrestic
 
 import (

@@ -179,7 +179,7 @@ func (t *trial) jumpClock() {
 
 // disturbTarget gives the repository a fault that lasts until repairTarget.
 func (t *trial) disturbTarget() {
-	if len(t.target.Snapshots) == 0 || slices.ContainsFunc(t.processes, (*process).wouldMissLoss) {
+	if len(t.target.Snapshots) == 0 {
 		return
 	}
 	snapshot := chance.Pick(t.Random, t.target.Snapshots...)
@@ -204,7 +204,8 @@ func (t *trial) disturbTarget() {
 			snapshot.ShownTags = strings.Split(strings.Replace(strings.Join(snapshot.Tags, ","), "format=", "format=9", 1), ",")
 		}
 	default:
-		if backup == nil || backup.isReported { // nothing records that another backup has existed
+		isRecorded := backup == nil || backup.isReported // nothing records that another backup has existed
+		if isRecorded && !slices.ContainsFunc(t.processes, (*process).wouldMissLoss) {
 			t.Tracef("the snapshot %.8s is mislaid", snapshot.ID)
 			t.CountEvent("SnapshotMislaid")
 			snapshot.IsMislaid = true
@@ -224,7 +225,8 @@ func (t *trial) disturbAndRestore() {
 // can close the gap between a last listing and the removal, or between the reading of the state and a later backup.
 func (p *process) wouldMissLoss() bool {
 	if p.removes {
-		return p.command != "check" || !p.holdsLock()
+		willListAgain := p.onListing != nil || p.command == "check"
+		return !willListAgain || !p.holdsLock()
 	}
 	return p.lockSession == 0 && p.onListing != nil
 }

@@ -35,8 +35,8 @@ type record struct {
 	isReported bool
 	// isReleased means that the retention has ended by the clock of any task, or that a user has given the backup up.
 	isReleased bool
-	// isLate means that the server has lost its lock while restic was storing the manifest. docs/spec/backup.md allows
-	// such a backup to lack data. It is never reported.
+	// isLate means that the server has lost its lock while restic was storing the manifest, so a pruning that had not listed it
+	// may remove its data (docs/untried.md). Such a backup is never reported. The flag ends with the last such pruning.
 	isLate bool
 	// isJudged is set after the first check, and isGone after the first one that has not found the manifest.
 	isJudged, isGone bool
@@ -166,18 +166,27 @@ func (t *trial) judge(records []*record) {
 			t.CountEvent("ManifestForgotten")
 		}
 
+		isExcused := r.isLate && t.lacksSnapshot(r, inspection.listing)
 		switch {
 		case r.isReported && !r.isReleased:
 			if err := inspection.check(r); err != nil {
 				t.Failf(Kept, "%v: %v", r, err)
 			}
-		case snapshot != nil && !snapshot.IsMislaid && !r.isLate:
+		case snapshot != nil && !snapshot.IsMislaid && !isExcused:
 			if err := inspection.check(r); err != nil {
 				t.Failf(Complete, "%v: %v", r, err)
 			}
+			r.isLate = r.isLate && slices.ContainsFunc(t.processes, func(p *process) bool { return p.removes })
 		}
 		r.isJudged = true
 	}
+}
+
+// lacksSnapshot reports whether a snapshot that a manifest names was removed. Each later pruning notices that, and refuses.
+func (t *trial) lacksSnapshot(r *record, listing *repository.Listing) bool {
+	return slices.ContainsFunc(r.summary.Volumes, func(v *logv1.SavedVolume) bool { return t.target.Find(v.Snapshot) == nil }) ||
+		slices.ContainsFunc(r.summary.Systems, func(s *logv1.SavedSystem) bool { return t.target.Find(s.Snapshot) == nil }) ||
+		slices.ContainsFunc(r.summary.Images, func(digest string) bool { return !listing.HasImage(digest) })
 }
 
 // inspection reads the repository with the real readers, without faults, and as it is when all mislaid files are back.

@@ -305,6 +305,24 @@ func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
 	wantFields(t, s.Volume("data"), fields{"Copies.0.IsRemoving": true})
 }
 
+func TestVolumeThatTheTargetCannotReadIsNeitherLostNorConfirmed(t *testing.T) {
+	for name, isRecordRead := range map[string]bool{"the record is unreadable": false, "the data are unreadable": true} {
+		t.Run(name, func(t *testing.T) {
+			s := movingVolumeScene(t, "data")
+			s.advanceToSwitch()
+			v := s.Volume("data")
+
+			report := &logv1.VolumeReport{Uid: v.Uid, Error: "input/output error"}
+			if isRecordRead {
+				report.Name = v.Name
+				report.CopyId = v.CopyId
+			}
+			s.reportVolumes("bee", report)
+			wantFields(t, s.Volume("data"), fields{"Status.Phase": logv1.VolumePhase_VOLUME_PHASE_FAILED, "Copies": v.Copies})
+		})
+	}
+}
+
 func TestCopyIsGoneOnlyAfterItsRemovalWasRequested(t *testing.T) {
 	for _, arriving := range []bool{true, false} {
 		s := movingVolumeScene(t, "data")

@@ -120,7 +120,8 @@ func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 // confirmsArrival reports whether r confirms a migrated volume on its new host, while an old
 // copy waits for that.
 func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	isComplete := !r.Absent && !r.Arriving && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
+	isUnread := r.Error != "" && r.SizeMib == 0 // a host reports the size of each file that it can open
+	isComplete := !r.Absent && !r.Arriving && !isUnread && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
 	return isComplete && r.CopyId == v.CopyId && slices.ContainsFunc(v.Copies, (*logv1.VolumeCopy).IsOld)
 }
 
@@ -206,7 +207,8 @@ func reportedStatus(volume *logv1.ClusterVolume, report *logv1.VolumeReport) *lo
 	}
 
 	hasExisted := volume.IsCreated() || showsCreation(volume, report)
-	lacksFile := report.Absent || report.CopyId != volume.CopyId
+	isUnidentified := report.Error != "" && report.Name == "" && report.CopyId == 0 // the host can't read the record of the file
+	lacksFile := report.Absent || (report.CopyId != volume.CopyId && !isUnidentified)
 	lacksData := report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || report.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
 	switch {
 	case volume.IsDeleting():

@@ -66,8 +66,10 @@ const (
 const noDisks = -1
 
 // MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
-// template. It may still be suspended: see Executes.
-func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate }
+// template or for virtiofsd. It may still be suspended: see Executes.
+func (g *Guest) MayRunCode() bool {
+	return g.Incoming == 0 && !g.Halted && !g.awaitsTemplate && !g.neverBoots
+}
 
 // isStopped reports whether the hypervisor has the memory of a guest, and waits for a request to resume it.
 func (g *Guest) isStopped() bool { return g.Paused || g.HasLeft || g.Incoming == vmm.Loaded }

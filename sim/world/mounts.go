@@ -260,7 +260,7 @@ func (g *Guest) WritableVolumes() (list []*Volume) {
 
 // flushDisks writes the data of a guest that exits, or is about to be saved, suspended or handed over, to its volumes.
 func (g *Guest) flushDisks() {
-	hasRun := !g.AwaitsResume && g.Incoming == 0 && !g.awaitsTemplate
+	hasRun := !g.AwaitsResume && g.Incoming == 0 && !g.awaitsTemplate && !g.neverBoots
 	if !hasRun || g.HasLeft || g.Suspended {
 		return
 	}

@@ -184,6 +184,7 @@ type Guest struct {
 	FromTemplate   bool // has resumed from it
 	NeedsIdentity  bool // has not received its identity since
 
+	neverBoots bool // its virtiofsd has not started, so it executes nothing
 	SharesLost bool // its virtiofsd has exited
 	Shares     []*blixardv1.Share
 
@@ -547,6 +548,12 @@ func (m *Machine) addGuest(dir *Dir) *Guest {
 func (g *Guest) startRunning() {
 	m := g.Machine
 	w := m.w
+	if len(g.Shares) > 0 && !g.startVirtiofsd() {
+		g.neverBoots = true
+		Emit(w, RootsChanged{m})
+		return
+	}
+
 	g.Memory = w.nextMemory()
 	w.addRunning(g)
 	w.TraceText(m, fmt.Sprintf("VM %s runs", g.Instance))
@@ -558,12 +565,6 @@ func (g *Guest) startRunning() {
 		_, g.Greedy = w.DrawFailpoint("Greedy", m.Place(), w.Rates.Greedy, 0, 0)
 	}
 	_, bootHangs := w.DrawFailpoint("BootHangs", m.Place(), w.Rates.BootHangs, 0, 0)
-
-	if len(g.Shares) > 0 {
-		if hasStarted := g.startVirtiofsd(); !hasStarted {
-			return // the guest never boots
-		}
-	}
 
 	switch {
 	case g.Dir.FromSnapshot != nil:

@@ -163,9 +163,9 @@ func (g *Guest) handleShareLoss() {
 	g.SharesLost = true
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("nothing serves the shares of VM %s", g.Instance))
 
-	g.Dir.Reason = vocab.BootFailed
-	if g.Ready {
-		g.Dir.Reason = vocab.ShareLost
+	g.Dir.Reason = vocab.ShareLost
+	if g.neverBoots {
+		g.Dir.Reason = vocab.BootFailed
 	}
 	g.TerminateWith(shim.Status{Code: shim.StepFailed})
 }

@@ -64,6 +64,17 @@ func failOverAtFirstWrite(s *sim.Story) {
 	c.finish()
 }
 
+// The writer's file loses many flushes, before its host has read and reported the checkpoints that would show that.
+func writerGoesFarBack(s *sim.Story) {
+	c := runCopiedVM(s)
+	putBack := c.diskOn(c.writer).Snapshot()
+	s.Wait(18 * time.Second)
+	putBack()
+
+	s.MustDo(client.Restart, "a", nil)
+	awaitRunningOn(s, c.mirror)
+}
+
 // A mirror stops answering, and its host reports another key every 5 ms.
 func resistDrop(s *sim.Story) {
 	c := startCopiedVM(s)

@@ -146,7 +146,7 @@ func cancelAfterHandover(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
-// The file of a volume vanishes, and then its host restarts.
+// The file of a volume vanishes. Its VM is deleted, whose record would remember the volume, and then its host restarts.
 func volumeVanishes(s *sim.Story) {
 	s.UploadImage()
 	s.CreateVolume()
@@ -157,6 +157,9 @@ func volumeVanishes(s *sim.Story) {
 	s.ArmFailpoint(host, "VolumeGone")
 	s.KillVM(host, "a")
 	s.Until("the volume is lost", time.Minute, func() bool { return s.View().Volume("vol0").Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST })
+
+	s.MustDo(client.Delete, "a", nil)
+	s.Until("the VM is gone", time.Minute, func() bool { return s.Newest.VMs["a"] == nil })
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
 	s.Wait(time.Minute)
 }

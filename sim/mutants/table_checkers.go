@@ -85,7 +85,10 @@ var checkerBugs = []Mutant{
 		Caught: []string{atRest, twoInstances, keeps}, Harder: sim.IgnoredShutdowns,
 	},
 	// damage
-	{Name: "NewerMirrorIgnored", What: "only the cluster notices that a writer has gone back in time", Caught: []string{keepsNewer}, Harder: onlyDamage("CopyGoesBack")},
+	{
+		Name: "NewerMirrorIgnored", What: "only the cluster notices that a writer has gone back in time",
+		Caught: []string{keepsNewer}, Story: writerGoesFarBack, Config: twoHosts,
+	},
 	// delays
 	{
 		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",

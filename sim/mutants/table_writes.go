@@ -2,6 +2,7 @@ package mutants
 
 import (
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/files"
 	"github.com/blixard/blixard/sim/files/backups"
 	"github.com/blixard/blixard/sim/files/stores"
@@ -106,5 +107,6 @@ var writeBugs = []Mutant{
 	{
 		Name: "LostVolumeCreated", What: "the desired state omits that a volume has existed",
 		Caught: []string{notEmpty}, Story: volumeVanishes,
+		Config: sim.Config{Script: []fault.Step{}}, // otherwise a truncated file may remain
 	},
 }

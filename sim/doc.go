@@ -15,7 +15,7 @@
 // [Run] has three phases. First the cluster is founded, as in production. Then clients work while
 // faults occur. Finally all faults end, and the cluster must converge within a time limit. A drill
 // (package drill) may follow. Some runs also lose all servers, and restore the cluster (disaster.go). Others have no
-// cluster, and run only trials of files (files.go) or of copies (replication.go).
+// cluster, and run only trials of files and backups (files.go) or of copies (replication.go).
 //
 // # Sources of a run
 //

@@ -67,11 +67,12 @@ var profiles = []profile{
 	{"returning", 1, aboutHosts(returning)},
 	{"resuming", 2, aboutHosts(restoredCluster)},
 
+	// The trials without a cluster get a fifth of the time.
 	{"wal", 1, WALProfile},
 	{"blockfiles", 1, BlockFilesProfile},
-	{"storage", 6, StorageProfile},
-	{"repository", 5, RepositoryProfile},
-	{"replication", 1, replicationProfile},
+	{"storage", 8, StorageProfile},
+	{"repository", 6, RepositoryProfile},
+	{"replication", 2, replicationProfile},
 }
 
 // IsGeneral reports whether a profile has all kinds of faults, and no subject.

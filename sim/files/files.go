@@ -1,7 +1,7 @@
 // Package files runs the code that writes Blixard's own files on package strictfs, and crashes it at any operation.
 //
 // The simulated cluster assumes that a node's disk and the files of a copy keep their contracts. This package checks
-// that the real ones do. A run has many trials, and each trial has these steps:
+// that the real ones do. A run has many trials. Packages stores and backups describe theirs, and the others have these steps:
 //
 //  1. A disk starts empty.
 //  2. Processes follow each other. Each recovers what the last one has left, and works until it ends or is killed, often
@@ -45,12 +45,9 @@ const (
 	Repository Subject = "repository"
 )
 
-// Trials returns the number of trials for one seed.
+// Trials returns the number of trials for one seed, which then costs about as much as the seed of a cluster.
 func (s Subject) Trials() int {
-	if s == Repository {
-		return 6
-	}
-	return 30
+	return map[Subject]int{WAL: 150, BlockFiles: 500, Storage: 200, Repository: 18}[s]
 }
 
 // workload is the user of a subject, with the model of what the files must have.

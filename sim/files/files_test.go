@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/chance"
 )
 
-var seeds = flag.Uint64("seeds", 8, "the number of seeds for each subject")
+var seeds = flag.Uint64("seeds", 2, "the number of seeds for each subject")
 
 // recorder is an Observer that fails a test.
 type recorder struct {
@@ -64,7 +64,7 @@ func TestSeedIsRepeatableAndHasEachFault(t *testing.T) {
 
 func TestSeedsOfBackupsAreRepeatableAndHaveEachEvent(t *testing.T) {
 	counts := map[string]int{}
-	for seed := range uint64(4) {
+	for seed := range uint64(2) {
 		first := runSeed(t, Repository, seed+1)
 		if !slices.Equal(first.lines, runSeed(t, Repository, seed+1).lines) {
 			t.Errorf("two runs of the seed %d differ", seed+1)

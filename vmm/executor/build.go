@@ -13,7 +13,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/vmrecord"
 )
 
@@ -114,7 +113,7 @@ func (v *vm) buildDone() <-chan struct{} {
 
 // createRecord creates the directory and record of a VM that was never started here.
 func (v *vm) createRecord(action vmm.Action) error {
-	if err := durable.MkdirAll(v.paths.State, 0o700); err != nil {
+	if err := v.h.disks.MkdirAll(v.paths.State); err != nil {
 		return fmt.Errorf("create the VM's directory: %w", err)
 	}
 

@@ -165,7 +165,7 @@ func (v *vm) newRecord(drv driver.Driver, action vmm.Action) *record {
 
 // createDirs creates the VM's state directory and run directory.
 func (v *vm) createDirs() error {
-	if err := durable.MkdirAll(v.paths.State, 0o700); err != nil {
+	if err := v.h.disks.MkdirAll(v.paths.State); err != nil {
 		return err
 	}
 	return durable.MkdirAll(v.paths.Run, 0o700)

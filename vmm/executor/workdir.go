@@ -189,7 +189,7 @@ func (v *vm) pointWorkDirAt(dir string) error {
 		}
 	}
 	if dir == work {
-		return durable.MkdirAll(work, 0o700)
+		return v.h.disks.MkdirAll(work)
 	}
 
 	isPlain, err := vfs.Exists(vfs.OS, work)
@@ -237,21 +237,10 @@ func (v *vm) workDir() storage.WorkDir {
 		VM:      v.rec.Name,
 		VMUID:   v.uid,
 		Volumes: v.rec.Volumes,
-		Links:   v.rec.Links,
-		Record:  v.recordLinks,
+		Links:   &v.rec.Links,
+		Record:  func() error { return v.rec.writeFile(v.paths.State) },
 		IsProxy: v.isProxyLink,
 	}
-}
-
-// recordLinks durably changes the links in the record. After an error, the record keeps its links.
-func (v *vm) recordLinks(links storage.Links) error {
-	next := *v.rec
-	next.Links = links
-	if err := next.writeFile(v.paths.State); err != nil {
-		return err
-	}
-	v.rec.Links = links
-	return nil
 }
 
 // showImage links an open volume into the working directory, or adds it to the disks that block servers show there.

@@ -45,6 +45,10 @@ func New(cfg Config) *Store {
 	return s
 }
 
+// MkdirAll durably creates a directory below STATE that is to hold data. Unlike durable.MkdirAll, it also completes an
+// earlier call whose sync has failed.
+func (s *Store) MkdirAll(path string) error { return durable.MkdirAllIn(s.sys, path, 0o700) }
+
 // EmptyGarbage deletes what earlier daemons have removed. It keeps the directory, because a full XFS could not create that again.
 func (s *Store) EmptyGarbage() error {
 	entries, err := s.sys.ReadDir(s.garbage)

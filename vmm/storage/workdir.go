@@ -38,9 +38,10 @@ type WorkDir struct {
 	Path      string
 	VM, VMUID string
 	Volumes   []OpenVolume
-	Links     Links
-	// Record durably stores other Links.
-	Record func(Links) error
+	// Links points into the record. The methods replace the map, and never modify it.
+	Links *Links
+	// Record durably stores the record.
+	Record func() error
 	// IsProxy reports whether the name of an image leads to its volume through a block server.
 	IsProxy func(name string) (bool, error)
 }
@@ -56,19 +57,27 @@ func (d WorkDir) pathOf(open OpenVolume) string { return filepath.Join(d.Path, o
 // linked returns the volumes that have an entry in Links.
 func (d WorkDir) linked() (list []OpenVolume) {
 	for _, open := range d.Volumes {
-		if _, isLinked := d.Links[open.Disk]; isLinked {
+		if _, isLinked := (*d.Links)[open.Disk]; isLinked {
 			list = append(list, open)
 		}
 	}
 	return list
 }
 
-// recordIfChanged calls Record, unless the record has these links.
-func (d WorkDir) recordIfChanged(links Links) error {
-	if maps.Equal(links, d.Links) {
+// withdraw records links that permit less. After an error the file may have either version, so the earlier links stay, and
+// the next call withdraws them again.
+func (d WorkDir) withdraw(links Links) error {
+	earlier := *d.Links
+	if maps.Equal(links, earlier) {
 		return nil
 	}
-	return d.Record(links)
+
+	*d.Links = links
+	err := d.Record()
+	if err != nil {
+		*d.Links = earlier
+	}
+	return err
 }
 
 // LinkImage gives an open volume its name in a working directory, and permits the runner to replace it.
@@ -81,11 +90,13 @@ func (v *Volumes) LinkImage(dir WorkDir, open OpenVolume) error {
 		return err
 	}
 
-	// The record comes first, so that the next daemon removes the link after a crash.
+	// The record comes first, so that the next daemon removes the link after a crash. The file may have the new permission
+	// even after an error, so that stays for UnlinkImages to withdraw.
 	links := Links{}
-	maps.Copy(links, dir.Links)
+	maps.Copy(links, *dir.Links)
 	links[open.Disk] = disk.ID.Inode
-	if err := dir.Record(links); err != nil {
+	*dir.Links = links
+	if err := dir.Record(); err != nil {
 		return err
 	}
 	return v.sys.Link(v.DiskPath(open.Volume), dir.pathOf(open))
@@ -114,7 +125,7 @@ func (v *Volumes) FreeImageName(dir WorkDir, open OpenVolume) error {
 // Call it once the hypervisor has opened its images. Later calls change nothing. After ErrUnfitImage the guest must end,
 // because its writes don't reach its volume. After another error, the next call or UnlinkImages continues.
 func (v *Volumes) SettleImages(dir WorkDir) error {
-	links := maps.Clone(dir.Links)
+	links := maps.Clone(*dir.Links)
 	for _, open := range dir.linked() {
 		isReplaced, err := v.followRunner(dir, open)
 		if err != nil {
@@ -124,13 +135,13 @@ func (v *Volumes) SettleImages(dir WorkDir) error {
 			links[open.Disk] = 0
 		}
 	}
-	return dir.recordIfChanged(links)
+	return dir.withdraw(links)
 }
 
 // UnlinkImages removes the images of an instance that has ended from its working directory. After an error, a volume may
 // lack the guest's writes, so the call must succeed before the VM starts again, moves or is removed.
 func (v *Volumes) UnlinkImages(dir WorkDir) error {
-	links := maps.Clone(dir.Links)
+	links := maps.Clone(*dir.Links)
 	var failures []error
 	for _, open := range dir.linked() {
 		if err := v.unlinkImage(dir, open); err != nil {
@@ -140,7 +151,7 @@ func (v *Volumes) UnlinkImages(dir WorkDir) error {
 		delete(links, open.Disk)
 	}
 
-	failures = append(failures, dir.recordIfChanged(links))
+	failures = append(failures, dir.withdraw(links))
 	return errors.Join(failures...)
 }
 
@@ -185,7 +196,7 @@ const (
 )
 
 func (v *Volumes) inspectImage(dir WorkDir, open OpenVolume) (imageState, error) {
-	replaceable, isLinked := dir.Links[open.Disk]
+	replaceable, isLinked := (*dir.Links)[open.Disk]
 	if !isLinked {
 		return imageKept, nil
 	}

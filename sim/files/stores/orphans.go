@@ -101,7 +101,7 @@ func (vm *vm) hasVolume(uid string) bool {
 func (t *trial) attachOrphan(other *vm) {
 	h := other.host
 	disk, holds := t.pickOrphan(h)
-	if len(holds) == 0 || len(t.vms) >= maxVMs {
+	if len(holds) == 0 || disk.SizeMib == 0 || len(t.vms) >= maxVMs {
 		return
 	}
 

@@ -48,15 +48,9 @@ func (vm *vm) workDir() storage.WorkDir {
 		Path:    vm.workPath(),
 		VMUID:   vm.uid,
 		Volumes: storage.VolumesOf(vm.assignment()),
-		Links:   vm.runner.links,
+		Links:   &vm.runner.links,
 		IsProxy: func(string) (bool, error) { return false, nil },
-		Record: func(links storage.Links) error {
-			if err := vfs.WriteJSON(vm.host.daemon, vm.linksFile(), links); err != nil {
-				return err
-			}
-			vm.runner.links = links
-			return nil
-		},
+		Record:  func() error { return vfs.WriteJSON(vm.host.daemon, vm.linksFile(), vm.runner.links) },
 	}
 }
 
@@ -130,7 +124,7 @@ func (t *trial) linkImages(store *storage.Store, vm *vm) error {
 		return nil
 	}
 
-	if err := durable.MkdirAllIn(vm.host.daemon, vm.workPath(), 0o700); err != nil {
+	if err := store.MkdirAll(vm.workPath()); err != nil {
 		return err
 	}
 	vm.runner.isStarting = true

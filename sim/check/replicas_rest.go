@@ -55,19 +55,13 @@ func (w *env) copyMismatch(state *cluster.State, volume *logv1.ClusterVolume) st
 		return "is still replicated"
 	}
 
-	why := w.mirrorsMismatch(state, volume)
-	isOpenWithoutServer := file.Session == nil && isOpenOn(machine, volume)
-	if why == "" || !isOpenWithoutServer {
-		return why
-	}
-
 	const onlyWriters = true
-	if machine.OpenedBy(volume.Uid, onlyWriters) != "" {
-		w.Excuse(exemption.CopiesAwaitRestart)
-	} else {
-		w.Excuse(exemption.CopiesAwaitReader)
+	isWrittenWithoutServer := file.Session == nil && machine.OpenedBy(volume.Uid, onlyWriters) != ""
+	why := w.mirrorsMismatch(state, volume)
+	if why != "" && w.Excuses(exemption.CopiesAwaitRestart, isWrittenWithoutServer) {
+		return ""
 	}
-	return ""
+	return why
 }
 
 // mirrorsMismatch describes a wrong mirror or a wrong number of them, or returns "".

@@ -88,6 +88,7 @@ func TestRegressionStories(t *testing.T) {
 		{name: "deafGuestsShutDown", story: deafGuestsShutDown, config: oneMoreHost},
 		{name: "replaceCopyDuringAdd", story: replaceCopyDuringAdd, config: twoHosts},
 		{name: "missWholeSession", story: missWholeSession, config: twoHosts},
+		{name: "catchUpBesideReader", story: catchUpBesideReader, config: twoHosts},
 		{name: "moveVolumeOfStoppedReader", story: moveVolumeOfStoppedReader, config: twoHosts},
 	}
 	for _, test := range tests {
@@ -623,6 +624,28 @@ func replaceKeysBeforeJoin(s *sim.Story) {
 
 	s.Until("the machine is invited again", time.Minute, func() bool { return len(s.View().Tokens()) > 0 })
 	s.Heal()
+	s.CheckEnd()
+}
+
+// A volume loses its mirror, while a VM reads the writer's file.
+func catchUpBesideReader(s *sim.Story) {
+	name := client.VolumeNames[0]
+	s.UploadImage()
+	mustSend(s, &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 64, CopyCount: 2}})
+	reader := sim.VolumeVM()
+	reader.Volumes[0].ReadOnly = true
+	s.MustDo(client.Create, "a", reader)
+	s.AwaitRunning("a")
+
+	volume := func() *logv1.ClusterVolume { return s.Newest.Volumes[name] }
+	isInSync := func() bool { return len(copies.InSyncHosts(volume())) == 2 }
+	s.Until("the mirror is in sync", time.Minute, isInSync)
+
+	mirror := s.ByID(volume().Copies[0].NodeId)
+	mirror.DestroyVolume(volume().Uid)
+	mirror.Daemon.RetryReconcile()
+	s.Until("the mirror is dropped", time.Minute, func() bool { return !isInSync() })
+	s.Until("a new mirror is in sync", 5*time.Minute, isInSync)
 	s.CheckEnd()
 }
 

@@ -485,12 +485,6 @@ var (
 		Sentence: "While a bug keeps a task from running, the task's VM or volume keeps everything that is assigned to it, and the records that the task " +
 			"would update stay unchanged.",
 	})
-	CopiesAwaitReader = add(Exemption{
-		Name:     "CopiesAwaitReader",
-		Excuses:  "Copies don't catch up while a reader has the volume open.",
-		Page:     "spec/promises.md",
-		Sentence: "Out-of-sync copies of a volume don't catch up while a VM has the volume open read-only.",
-	})
 	RootDroppedBeforeSpec = add(Exemption{
 		Name:     "RootDroppedBeforeSpec",
 		Excuses:  "A host releases the last copy of a path that a new spec names, because the cluster had dropped that root before the spec's entry.",

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"maps"
 	"slices"
 	"strings"
 
@@ -39,8 +38,9 @@ func (ck *contractChecker) subscribe(w *env) {
 func (ck *contractChecker) onObservation(w *env, m *world.Machine, o core.Observed) {
 	w.checks["contract"]++
 	for _, why := range ck.contractOf(m).Observed(vmm.Observed(o)) {
-		// A violation names its VM by the uid.
-		isAboutDamagedVM := slices.ContainsFunc(slices.Sorted(maps.Keys(m.DamagedRecords)), func(uid string) bool { return strings.Contains(why, uid) })
+		// A violation names its VM by the uid, which may also be the start of another VM's or a volume's uid.
+		words := strings.FieldsFunc(why, func(r rune) bool { return strings.ContainsRune(" @,:()", r) })
+		isAboutDamagedVM := slices.ContainsFunc(words, func(word string) bool { return m.DamagedRecords[word] })
 		if !w.Excuses(exemption.DamagedRecord, isAboutDamagedVM) {
 			w.FailRun("a host keeps its contract", "%s: %s", m.Name, why)
 		}

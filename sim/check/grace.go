@@ -137,7 +137,7 @@ func (ck *graceChecker) mayKillAtOnce(w *env, daemon *world.Daemon, dir *world.D
 
 	return w.mayNotContinue(dir, kill) ||
 		w.Excuses(exemption.KillWithoutRunDir, dir.IsCutOff()) ||
-		w.Excuses(exemption.KillWithoutRecord, machine.LostRecords[dir.UID] > 0 && isPaused) ||
+		w.Excuses(exemption.KillWithoutRecord, dir.HasLostRecord() && isPaused) ||
 		w.Excuses(exemption.KillForRevert, isReverted) ||
 		w.Excuses(exemption.KillWithoutAssignment, hasLostPlace) ||
 		w.Excuses(exemption.KillAfterBootTimeout, hasBootTimedOut(guest))

@@ -74,7 +74,7 @@ func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vm
 	isExcused := w.mayNotContinue(dir, action) ||
 		w.Excuses(exemption.StopOfOneOffContinues, ck.followsCancelledOrder(guest.Instance)) ||
 		w.Excuses(exemption.KillWithoutRunDir, dir.IsCutOff()) ||
-		w.Excuses(exemption.DamagedRecord, machine.LostRecords[dir.UID] > 0) ||
+		w.Excuses(exemption.DamagedRecord, dir.HasLostRecord()) ||
 		w.Excuses(exemption.KillForDamagedDisk, w.damage.hasDamagedDisk(guest)) ||
 		w.Excuses(exemption.KillAfterBootTimeout, action.Verb == vmm.Kill && hasHungAgent)
 	if !isExcused {

@@ -345,6 +345,12 @@ func (ck *volumesChecker) onSession(w *env, m *world.Machine, file *world.Volume
 
 // onLastCopy checks that a replication ends with a copy that has every acknowledged write.
 func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volume) {
+	// A shrunk file counts as vanished from now on, which excuses the loss of its volume.
+	fault, _ := file.Blocks.Fault()
+	if fault == logv1.FileFault_FILE_FAULT_SHRUNK && !w.damage.isDamaged(file.Blocks) {
+		w.FailRun(keepsBytes, "%s takes the last copy of volume %s for shrunk, although no fault has damaged it", m.Name, file.Name)
+	}
+
 	if !file.HasReplicationSessions {
 		return
 	}

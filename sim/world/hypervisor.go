@@ -465,6 +465,7 @@ func (d *Dir) forgetAttempt() {
 	d.suspension = shim.Suspension{}
 	d.announcedAt = 0
 	d.hasStartFile = false
+	d.isRecordLost = false
 	d.isRunDirLost = false
 	d.isCutOff = false
 

@@ -133,6 +133,7 @@ func (d *Daemon) revertVolumes(dir *Dir, a vmm.Action) error {
 			revert.before = file.Data
 			revert.wasMissing = false
 		}
+		revert.wasLost = revert.wasMissing && !d.store.Volumes.IsNew(mount.Volume)
 		m.replacements[mount.Volume.Uid] = revert
 	}
 	err := d.callStore(func() error {

@@ -31,6 +31,7 @@ type dirRecord struct {
 	chancesToRun int
 
 	hasStartFile bool
+	isRecordLost bool // since the newest attempt
 	isRunDirLost bool
 	isCutOff     bool // the daemon has started after that loss
 }
@@ -47,6 +48,9 @@ func (d *Dir) record() *vmrecord.Record {
 	}
 	return &d.Record
 }
+
+// HasLostRecord reports whether the record of the newest attempt was lost.
+func (d *Dir) HasLostRecord() bool { return d.isRecordLost }
 
 // IsCutOff reports whether the daemon has started after the loss of the run directory, and so can't reach the hypervisor.
 func (d *Dir) IsCutOff() bool { return d.isCutOff }
@@ -107,6 +111,7 @@ func (m *Machine) checkExit(dir *Dir) (isAlive bool) {
 func (m *Machine) adoptRecord(dir *Dir) {
 	if _, isLost := m.w.DrawFailpoint("RecordLost", m.Place(), m.w.Rates.RecordLost, 0, 0); isLost {
 		dir.stored = nil
+		dir.isRecordLost = true
 		m.LostRecords[dir.UID]++
 		m.DamagedRecords[dir.UID] = true
 	}

@@ -123,6 +123,7 @@ type replacement struct {
 	vm            string // of a revert
 	before, after uint64
 	wasMissing    bool
+	wasLost       bool // the missing file had existed, so the store may undo the revert
 }
 
 func (r replacement) permits(data uint64) bool {
@@ -169,7 +170,7 @@ func (m *Machine) dropVolume(v *Volume) {
 
 	listed := m.listedVolume(v.UID)
 	switch {
-	case m.replacements[v.UID].vm != "": // a revert is undone, so the volume is missing again
+	case m.replacements[v.UID].wasLost: // a revert is undone, so the volume is missing again
 		if away := w.VanishedVolumes[v.UID]; away != nil {
 			Emit(w, VolumeWritten{m, away.Volume})
 		}

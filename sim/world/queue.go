@@ -42,14 +42,12 @@ const (
 
 	// Events of the world: never dropped.
 	evArrive    // a message reaches its recipient's machine
-	evPower     // a machine gets power
 	evFaultEnd  // a fault ends
 	evFault     // a fault is injected
 	evOperation // a client begins its next operation
 	evDeliver   // a client's request arrives
 	evResponse  // a client's answer arrives
 	evRetry     // a client's attempt times out
-	evJoined    // a machine that was admitted has its identity
 	evWake      // does nothing
 	evCall      // calls a scheduled function
 	evLastKind  // the number of kinds
@@ -59,7 +57,7 @@ var kindNames = [evLastKind]string{
 	"?", "tick", "receive", "peer lost", "snapshot sent", "wrote", "request", "request end", "observe", "observed",
 	"action", "built", "probed", "prepare", "reconcile", "extend", "saved", "prune", "timeout", "adapter call",
 	"durable", "boot", "shim", "poll", "timer", "ready", "loaded", "exit", "dead", "reap",
-	"arrive", "power", "fault end", "fault", "operation", "deliver", "response", "retry", "joined", "wake", "call",
+	"arrive", "fault end", "fault", "operation", "deliver", "response", "retry", "wake", "call",
 }
 
 func (k eventKind) String() string { return kindNames[k] }

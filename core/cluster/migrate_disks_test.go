@@ -241,7 +241,7 @@ func TestOfflineMoveTakesReadOnlyVolumeWithCopies(t *testing.T) {
 	s := copiedVolumeScene(t)
 	s.runVM("web", specWithVolumes("data:ro"))
 
-	// No mirror catches up beside a reader.
+	// A running reader moves only to an in-sync copy.
 	s.refuseWith(&logv1.MigrateVMOp{Name: "web", To: "cat", Offline: true}, "blixard vm stop web")
 
 	s.stopVM("web")

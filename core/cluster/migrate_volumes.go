@@ -162,8 +162,7 @@ func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 	return ""
 }
 
-// whyReaderBlocksCopy returns a reason if a move to a host would wait for a mirror that can't catch up, or "".
-// A VM that only reads a volume has no block server, and keeps its host from starting one.
+// whyReaderBlocksCopy returns a reason if a move to a host needs a new mirror of a volume that the running VM reads, or "".
 func (s *State) whyReaderBlocksCopy(vm *logv1.VM, target *logv1.Node) string {
 	if isDown(vm) {
 		return ""

@@ -182,7 +182,7 @@ func ofCopies(view *cluster.State) (alerts []*blixardv1.Alert) {
 				Type:    copyMissing,
 				Subject: "volume/" + name,
 				Message: fmt.Sprintf("the volume %s lacks %d of its %d in-sync copies", name, missing, replication.WantedCopies),
-				Advice:  adviseOnMissingCopy(view, volume),
+				Advice:  "'blixard volume get " + name + "' shows each copy",
 			})
 		}
 
@@ -199,17 +199,6 @@ func ofCopies(view *cluster.State) (alerts []*blixardv1.Alert) {
 		}
 	}
 	return alerts
-}
-
-// adviseOnMissingCopy names a VM that has a volume open read-only, because no copy catches up beside it.
-func adviseOnMissingCopy(view *cluster.State, volume *logv1.ClusterVolume) string {
-	advice := "'blixard volume get " + view.ShownVolumeName(volume) + "' shows each copy"
-	for vm, readOnly := range view.VolumeUses(volume.Uid) {
-		if readOnly && vm.Placement != nil && !vm.Deallocated {
-			return "no copy catches up while the VM " + vm.Name + " reads the volume, so stop that VM until they are in sync; " + advice
-		}
-	}
-	return advice
 }
 
 // ofFailovers returns the risks that no alert about a node or a copy covers.

@@ -1,8 +1,6 @@
 package api_test
 
 import (
-	"slices"
-	"strings"
 	"testing"
 
 	"connectrpc.com/connect"
@@ -71,37 +69,5 @@ func TestOwnVolumeIsShownOnlyAsDiskOfItsVM(t *testing.T) {
 	list, err := services.Volume.ListVolumes(t.Context(), &blixardv1.ListVolumesRequest{})
 	if err != nil || len(list.Volumes) != 0 {
 		t.Errorf("the list of volumes is %v (%v)", list, err)
-	}
-}
-
-func TestAlertNamesTheReaderThatBlocksACopy(t *testing.T) {
-	a := &rpctest.Node{}
-	b := &rpctest.Node{}
-	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
-	w.BootHost(a.ID)
-	w.BootHost(b.ID)
-	services := rpctest.Dial(t, nil, a).API
-
-	volume := &blixardv1.CreateVolumeRequest{Name: "data", Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20, Copies: 2}}
-	if _, err := services.Volume.CreateVolume(t.Context(), volume); err != nil {
-		t.Fatal(err)
-	}
-	spec := &blixardv1.VMSpec{
-		Source:     &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: w.AnnounceKernel()}},
-		Interfaces: []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("none")}},
-		Volumes:    []*blixardv1.VolumeMount{{Volume: "data", ReadOnly: true}},
-	}
-	if _, err := services.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "report", Spec: spec}); err != nil {
-		t.Fatal(err)
-	}
-	w.ReportVolumes(a.ID, 0)
-	w.ReportVolumes(b.ID, 0)
-
-	list, err := services.Alert.ListAlerts(t.Context(), &blixardv1.ListAlertsRequest{})
-	namesReader := func(alert *blixardv1.Alert) bool {
-		return alert.Type == "CopyMissing" && strings.Contains(alert.Advice, "the VM report reads")
-	}
-	if !slices.ContainsFunc(list.GetAlerts(), namesReader) {
-		t.Errorf("got %v, %v", list, err)
 	}
 }

@@ -61,11 +61,12 @@ func drillFailover(w *env, r *rand.Rand) {
 	w.checkers.AwaitConvergence(failsOver, "the loss of "+lost.Name)
 }
 
-// couldFailOver reports whether a placed VM with a short lease should run, and fits on another host.
+// couldFailOver reports whether a placed VM with a short lease should run, and fits on another host. A one-off
+// never starts again by itself.
 func (w *env) couldFailOver(name string) bool {
 	vm := w.Newest.VMs[name]
 	shouldRun := vm.Run && vm.FinishedRun != vm.RunGeneration
-	return shouldRun && w.hasShortLease(name) && !w.checkers.FitsNowhere(name)
+	return shouldRun && !vm.Spec.OneOff && w.hasShortLease(name) && !w.checkers.FitsNowhere(name)
 }
 
 // chooseHostToLose returns a host without which a quorum remains, or nil. It prefers a host whose VMs have copies.

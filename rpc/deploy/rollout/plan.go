@@ -742,11 +742,19 @@ func (p *Plan) nextRelease(deleted []*Change) Release {
 	}
 
 	release := Release{Owner: p.Options.Owner, Number: p.last.Number + 1, Deleted: len(deleted) > 0}
-	completesLast := slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.Pending && c.record.Number == p.last.Number })
-	if completesLast {
+	unfinished := filter(p.Changes(), func(c *Change) bool { return c.record.Pending != 0 && c.record.Number == p.last.Number })
+	continuesLast := slices.ContainsFunc(unfinished, func(c *Change) bool { return c.Pending })
+	if !continuesLast {
+		return release
+	}
+	release.Deleted = release.Deleted || p.last.Deleted
+
+	// Suppose that a deploy fails at worker, and the next one skips worker and succeeds. With the same number, that success
+	// would still look unfinished. A later deploy of worker would join it, and the rollback of that deploy would undo both.
+	isLeftOut := func(c *Change) bool { return !c.Pending && !c.Deletes() }
+	if !slices.ContainsFunc(unfinished, isLeftOut) {
 		mark.Reach("deploys: a deploy completes an interrupted one")
 		release.Number = p.last.Number
-		release.Deleted = release.Deleted || p.last.Deleted
 	}
 	return release
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/blixard/blixard/vmm/mark"
 )
 
-// isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM.
+// isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM, unless
+// the service has only those left. An older replica may have the same number, if the release has taken several deploys.
 func (c *Change) isAddedReplica() bool {
-	isNew := func(other *Change) bool { return other.record.Created && other.record.Number == c.record.Number }
-	isOlder := func(other *Change) bool { return !isNew(other) }
-	return c.record.Added && isNew(c) && c.group.has(isOlder)
+	stays := func(other *Change) bool { return !other.record.Added || other.record.Number != c.record.Number }
+	return c.record.Added && c.group.has(stays)
 }
 
 // returnsWithoutRunning reports whether a VM in some state gets its earlier spec back, but no restart. Suppose that seed has

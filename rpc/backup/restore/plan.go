@@ -80,7 +80,8 @@ func chooseBackups(from sources, req *blixardv1.RestoreBackupRequest) (*plan, er
 			"choose one from 'blixard backup list', and pass its id to --at")
 	}
 
-	// A missing backup takes part in the choice, so that an older one does not replace it unasked.
+	// A missing backup takes part in the choice, so that an older one does not replace it unasked. For a request with
+	// ids, checkFallbacks ensures that.
 	all := from.listing.Backups
 	if len(req.BackupIds) == 0 {
 		all = slices.Concat(all, from.missing)
@@ -131,6 +132,10 @@ func newPlan(from sources, req *blixardv1.RestoreBackupRequest) (*plan, error) {
 		if p.hasOwnNetworks() {
 			p.redirectDependencies(vm)
 		}
+	}
+
+	if err := p.checkFallbacks(p.parts()); err != nil {
+		return nil, err
 	}
 
 	slices.SortStableFunc(p.vms, func(a, b *plannedVM) int { return cmp.Compare(startOrder(a.saved.Vm), startOrder(b.saved.Vm)) })

@@ -38,6 +38,8 @@ type scene struct {
 	state      *cluster.State
 	backups    []*logv1.BackupManifest
 	unreadable error
+	// missing has the ids of the backups that only the inventory has.
+	missing []string
 	// shareObstacle is the answer of each host about a share.
 	shareObstacle string
 }
@@ -130,6 +132,10 @@ func (s *scene) tryPlan(request string) (*plan, error) {
 		},
 	}
 	for _, manifest := range s.backups {
+		if slices.Contains(s.missing, manifest.Summary.Id) {
+			from.missing = append(from.missing, manifest.Summary)
+			continue
+		}
 		from.listing.Backups = append(from.listing.Backups, manifest.Summary)
 		manifests[manifest.Summary.Id] = manifest
 	}

@@ -95,7 +95,10 @@ func (p *plan) chooseShare(path string) (content, error) {
 	case path == "" && len(paths) > 1:
 		return content{}, apierr.Invalid("path", "the backups of "+p.req.Name+" contain several shares", advice)
 	}
-	return chosen, p.checkNotMissing(chosen.backup)
+	if err := p.checkNotMissing(chosen.backup); err != nil {
+		return content{}, err
+	}
+	return chosen, p.checkFallbacks([]content{chosen})
 }
 
 type shareWriter struct{ stream *shareStream }

@@ -23,9 +23,9 @@ import (
 
 // choice has the arguments with which restore and verify choose their backups.
 type choice struct {
-	What string `arg:"" name:"name" help:"Project, VM or volume, also a deleted one. Write project/NAME, vm/NAME or volume/NAME if several have the name." predictor:"vm"`
-	At   string `placeholder:"WHEN" help:"Use the last backup up to a time ('2026-05-01 14:30'), an age (8h, 3d) or the end of a day (yesterday, 2026-05-01), or an id from 'blixard backup list' (default: the newest)."`
-	Node string `placeholder:"NODE" help:"Host for the data, unless their VM is on another one (default: any with enough space)." predictor:"node"`
+	What string   `arg:"" name:"name" help:"Project, VM or volume, also a deleted one. Write project/NAME, vm/NAME or volume/NAME if several have the name." predictor:"vm"`
+	At   []string `placeholder:"WHEN" sep:"none" help:"Use the last backup up to a time ('2026-05-01 14:30'), an age (8h, 3d) or the end of a day (yesterday, 2026-05-01), or an id from 'blixard backup list' (default: the newest). Repeatable with ids."`
+	Node string   `placeholder:"NODE" help:"Host for the data, unless their VM is on another one (default: any with enough space)." predictor:"node"`
 	cmdclient.ReuseFlag
 }
 
@@ -44,15 +44,18 @@ func (c choice) request(cli *cmdclient.Client) (*blixardv1.RestoreBackupRequest,
 		req.Name = name
 	}
 
-	latest, id, err := ParseAt(c.At, time.Now())
-	if err != nil {
-		return nil, err
-	}
-	if id != "" {
-		req.BackupIds = []string{id}
-	}
-	if !latest.IsZero() {
-		req.Time = timestamppb.New(latest)
+	for _, at := range c.At {
+		latest, id, err := ParseAt(at, time.Now())
+		switch {
+		case err != nil:
+			return nil, err
+		case id != "":
+			req.BackupIds = append(req.BackupIds, id)
+		case len(c.At) > 1:
+			return nil, failure.Usagef("--at %q: only the ids of backups can be combined", at)
+		case !latest.IsZero():
+			req.Time = timestamppb.New(latest)
+		}
 	}
 	return req, nil
 }

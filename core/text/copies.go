@@ -48,7 +48,7 @@ var (
 	NoInSyncCopy     = define("NoInSyncCopy", "has no in-sync copy of %[1]s", "")
 
 	NoCopyBesideReader = define("NoCopyBesideReader",
-		"has no in-sync copy of %[1]s, and gets none while the VM reads that volume: run 'blixard vm stop %[2]s' first", "")
+		"has no in-sync copy of %[1]s, and a VM that reads a volume moves live only to such a copy: run 'blixard vm stop %[2]s' first", "")
 	HostHasNoDiskFiles = define("HostHasNoDiskFiles", "lacks root or FUSE, which the copies of a NixOS VM require", "")
 
 	RecoverFromSilent    = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")

@@ -12,7 +12,7 @@ import (
 )
 
 // retiredData is the last content of a volume that was deleted, forgotten or reverted. Its host must keep it, until one
-// of the rules of docs/spec/storage.md releases it:
+// of the rules of docs/spec/disks.md releases it:
 //
 //   - A user purges the volume, or deletes the orphaned disk.
 //   - The period of the trash has passed, counted while daemons run.

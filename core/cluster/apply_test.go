@@ -277,7 +277,9 @@ func (s *scene) checkReload(t *rapid.T) {
 	if !slices.Equal(s.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values()) {
 		t.Fatalf("who reads is %v, rebuilt %v", s.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values())
 	}
-	if got, want := answersOf(fresh), answersOf(s.State); !slices.EqualFunc(got, want, proto.Equal) {
+	got := answersOf(fresh)
+	want := answersOf(s.State)
+	if !slices.EqualFunc(got, want, proto.Equal) {
 		t.Fatalf("the answers are %v, and after a restart %v", want, got)
 	}
 }

@@ -110,13 +110,19 @@ func padFile(fsys vfs.FS, path string, minSize int64) (int64, error) {
 	return max(size, minSize), fsys.SyncTree(path)
 }
 
-// hasSameContent reports whether two files are readable and equal.
+// hasSameContent reports whether two files are readable and equal, also after a power cut. The second one is synced already.
 func hasSameContent(ctx context.Context, fsys vfs.FS, pathA, pathB string) bool {
 	a, err := fsys.OpenRead(pathA)
 	if err != nil {
 		return false
 	}
 	defer a.Close()
+
+	// A guest may have ended before a flush. After a failed sync, only the cache has its writes.
+	if a.Sync() != nil {
+		return false
+	}
+	a.DropCache(0, 0)
 
 	b, err := fsys.OpenRead(pathB)
 	if err != nil {

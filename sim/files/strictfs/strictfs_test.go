@@ -244,7 +244,8 @@ func checkLocks(t *testing.T, fsys vfs.FS, dir string) {
 	for i := range files {
 		files[i], _ = fsys.Open(filepath.Join(dir, "lock"), os.O_CREATE)
 	}
-	holder, other := files[0], files[1]
+	holder := files[0]
+	other := files[1]
 	defer other.Close()
 	want := func(when string, isLocked, areBytesLocked bool) {
 		t.Helper()

@@ -188,8 +188,6 @@ func allSeeLeaving(s *sim.Story, servers []*world.Machine) bool {
 	return !slices.ContainsFunc(s.Machines, func(m *world.Machine) bool { return m.Applied() < lastMark })
 }
 
-var fiveServers = sim.Config{Servers: 5}
-
 // runOnFourthNode runs a VM on n4, which is not a server.
 func runOnFourthNode(s *sim.Story, vm *blixardv1.VMSpec) *world.Machine {
 	host := s.Machines[3]

@@ -26,6 +26,9 @@ func filesProfile(subject files.Subject, seed uint64) Config {
 	return c
 }
 
+// HasOnlyTrials reports whether a run has no cluster, and so no transcript.
+func (c Config) HasOnlyTrials() bool { return c.Mix.FileTrials != "" || c.Mix.ReplicaTrials > 0 }
+
 // runFileTrials runs each trial as one event. The machines of the world stay off.
 func (s *Simulation) runFileTrials(subject files.Subject) {
 	s.Phase = world.Safety
@@ -39,5 +42,12 @@ func (s *Simulation) runFileTrials(subject files.Subject) {
 // fileObserver passes the events of a trial to a world.
 type fileObserver struct{ *world.World }
 
-func (o fileObserver) Trace(line string)         { o.TraceText(nil, line) }
-func (o fileObserver) Fail(promise, text string) { o.FailRun(promise, "%s", text) }
+func (o fileObserver) Trace(line string) { o.TraceText(nil, line) }
+
+// Fail names the caller of trials.Trial.Failf as the check.
+func (o fileObserver) Fail(promise, text string) {
+	if !o.IsOver() {
+		o.FailRun(promise, "%s", text)
+		o.Failure.Source = world.SourceOfCaller(2)
+	}
+}

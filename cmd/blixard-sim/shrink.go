@@ -38,6 +38,11 @@ func shrinkCommand(args []string) int {
 		return exitFailed
 	}
 
+	if transcript.Config.HasOnlyTrials() {
+		fmt.Println("a run of trials has no transcript, so it can't be shrunk: keep its seed and its profile")
+		return exitFailed
+	}
+
 	shrinker := &shrinking{jobs: *jobs, quiet: *quiet}
 	shrunk, _ := shrinker.shrinkFailure(transcript, failed, *within)
 	fmt.Fprintln(os.Stderr, shrinker.summaryText(shrunk))

@@ -147,6 +147,9 @@ func saveFailure(which *worldSelector, dir string, jobs int) error {
 	if failed.Failure == nil {
 		return fmt.Errorf("the failure of seed %d is not repeated", which.seed)
 	}
+	if transcript.Config.HasOnlyTrials() {
+		return nil
+	}
 
 	shrinker := &shrinking{jobs: jobs}
 	shrunk, _ := shrinker.shrinkFailure(transcript, failed, time.Minute)

@@ -82,6 +82,10 @@ func followFlag(names []string) string {
 
 // writeFaults lists the latest faults, and each loss and restore of the cluster, however old.
 func writeFaults(r sim.Result, out io.Writer) {
+	if len(r.Injected) == 0 && len(r.Disasters) == 0 { // trials have their faults among their inputs
+		return
+	}
+
 	lines := slices.Clone(lastOf(r.Injected, maxShownFaults))
 	omitted := len(r.Injected) - len(lines)
 	title := fmt.Sprintf("all %d faults", len(lines))

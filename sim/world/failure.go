@@ -37,6 +37,12 @@ func (w *World) Excuses(e *exemption.Exemption, applies bool) bool {
 	return applies
 }
 
+// SourceOfCaller returns the file and the line of a call, counted like the frames of runtime.Caller.
+func SourceOfCaller(skip int) string {
+	_, file, line, _ := runtime.Caller(skip + 1) // each caller has that many frames
+	return fmt.Sprintf("%s:%d", file[strings.LastIndex(file, "/sim/")+1:], line)
+}
+
 // FailRun stops the world. Only the first failure counts: what follows may be its
 // consequence.
 func (w *World) FailRun(promise, format string, args ...any) {
@@ -51,9 +57,7 @@ func (w *World) FailRun(promise, format string, args ...any) {
 		At:      time.Duration(w.Now),
 		Event:   w.trace.Events,
 		NodeIDs: w.describeNodeIDs(),
-	}
-	if _, file, line, ok := runtime.Caller(1); ok {
-		failure.Source = fmt.Sprintf("%s:%d", file[strings.LastIndex(file, "/sim/")+1:], line)
+		Source:  SourceOfCaller(1),
 	}
 	for _, l := range w.trace.LastLines(30) {
 		failure.Last = append(failure.Last, w.trace.Format(l))

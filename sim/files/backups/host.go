@@ -42,7 +42,6 @@ func (t *trial) write() {
 			t.writeTo(uid)
 		}
 	}
-	t.Trace("the guests write")
 }
 
 // writeTo replaces a piece with zeros, with data that other pieces have too, or with unique data.
@@ -57,6 +56,7 @@ func (t *trial) writeTo(uid string) {
 	unique := fmt.Sprintf("%08x", t.Random.Uint32())
 	copy(content[number*pieceBytes:], chance.Pick(t.Random, zeros(pieceBytes), "the same", unique, unique))
 	t.disks[uid] = string(content)
+	t.Tracef("a guest writes the piece %d of %s", number, uid)
 }
 
 // resize grows a volume, or gives the archive of a share another size.

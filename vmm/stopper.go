@@ -1,6 +1,8 @@
 package vmm
 
-import "slices"
+import (
+	"slices"
+)
 
 // Stopper shuts down the guests of a host that has left its cluster, each with the grace period of its start.
 type Stopper struct {

@@ -39,8 +39,8 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	c.Must("address", "create", floatingAddresses[0])
 
 	flake := c.recordsFlake(t, "")
-	c.mustPrint([]string{"db would not survive the loss of its host", "--copies 2"}, "deploy", flake, "--dry-run")
-	c.mustPrint([]string{"db survives the loss of a host"}, "deploy", "-y", flake, "--copies", "2")
+	c.mustPrint([]string{"db would not survive the loss of its host"}, "deploy", flake, "--copies", "1", "--dry-run")
+	c.mustPrint([]string{"db survives the loss of a host"}, "deploy", "-y", flake)
 
 	ask := func(want, format string, args ...any) error {
 		conn, err := d.client.Dial("tcp", nil, floatingAddresses[0]+":8000", time.Second)

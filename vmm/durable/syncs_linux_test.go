@@ -56,7 +56,10 @@ var guardedSyncs = []guardedSync{
 
 	{dir: "vmm/nix", function: "syncFileSystems", code: "syncFileSystem(dir)", test: "TestBuiltRunnerSurvivesPowerCut"},
 
-	{dir: "vmm/storage", function: "Volumes.install", code: "durable.RenameIn(v.sys, ", without: "v.sys.Rename(", test: "TestVolumeSurvivesPowerCut"},
+	{
+		dir: "vmm/storage", function: "Volumes.install", code: "durable.RenameIn(v.sys, ", without: "durable.OS{}.Rename(",
+		test: "TestVolumeSurvivesPowerCut",
+	},
 	{dir: "vmm/storage", function: "Volumes.install", code: "v.sys.SyncTree(filepath.Join(tmp, name))", test: "TestOwnDiskSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Volumes.growFile", code: "f.Sync()", test: "TestGrownFileSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.write", code: "s.sys.SyncTree(tmp)", test: "TestSnapshotSurvivesPowerCut"},

@@ -8,6 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -111,7 +112,7 @@ func (v *Volumes) checkNotOutdated(uid string, copyID uint64) error {
 	}
 
 	_, err = v.faultOf(uid, label, v.desiredForCopy(uid, copyID))
-	if errors.Is(err, replica.ErrOutdated) || isUnknown(err) {
+	if errors.Is(err, replica.ErrOutdated) || hostfs.IsUnknown(err) {
 		return err
 	}
 	return nil

@@ -44,9 +44,6 @@ func mayExist(fsys vfs.FS, path string) bool {
 	return exists || err != nil
 }
 
-// isUnknown is short for hostfs.IsUnknown.
-func isUnknown(err error) bool { return hostfs.IsUnknown(err) }
-
 // removeTemporary removes what an operation has left under a temporary name. After a success, that name is gone already.
 func removeTemporary(fsys vfs.FS, path string) {
 	_ = fsys.RemoveAll(path) // nothing reads the rest, and the next start of the daemon removes it
@@ -74,7 +71,7 @@ func IsUntouched(before, after os.FileInfo) bool {
 // regularSize returns the size of a regular file, or notRegular for a path that is missing or something else.
 func regularSize(fsys vfs.FS, path string) (int64, error) {
 	info, err := fsys.Lstat(path)
-	if isUnknown(err) {
+	if hostfs.IsUnknown(err) {
 		return notRegular, err
 	}
 	if !info.IsRegular {

@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -154,7 +155,7 @@ func (v *Volumes) readVolume(uid string) listedVolume {
 	report, err := v.inspect(uid)
 	if report == nil {
 		report = &logv1.VolumeReport{Uid: uid}
-		if isUnknown(err) {
+		if hostfs.IsUnknown(err) {
 			v.keepIdentity(report)
 			v.pending[uid] = true
 		}

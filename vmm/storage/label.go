@@ -8,6 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -33,7 +34,7 @@ func (v *Volumes) isReplicated(uid string) (bool, error) {
 // readLabel returns the label of a volume, or nil if it is missing or damaged. Such a label fails when the volume is opened.
 func (v *Volumes) readLabel(uid string) (*logv1.CopyLabel, error) {
 	label, err := blockserver.ReadLabel(v.sys, v.dirOf(uid))
-	if isUnknown(err) {
+	if hostfs.IsUnknown(err) {
 		return nil, err
 	}
 	return label, nil

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/proto/advice"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A daemon may not know every process that writes to its disks. So each writer holds a lock, which the kernel releases
@@ -31,7 +32,7 @@ import (
 var ErrInUse = errors.New("another process uses the disk")
 
 // mayBeInUse reports whether the error of a check shows a lock, or leaves that open.
-func mayBeInUse(err error) bool { return errors.Is(err, ErrInUse) || isUnknown(err) }
+func mayBeInUse(err error) bool { return errors.Is(err, ErrInUse) || hostfs.IsUnknown(err) }
 
 func inUseError(locked string) error {
 	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %s' shows on that host", ErrInUse, locked, advice.Word(locked))
@@ -84,7 +85,7 @@ func CheckDisksUnlocked(fsys vfs.FS, root string) (first error) {
 	})
 
 	// A missing or damaged disk must remain deletable.
-	if first == nil && isUnknown(walkErr) {
+	if first == nil && hostfs.IsUnknown(walkErr) {
 		return walkErr
 	}
 	return first
@@ -93,7 +94,7 @@ func CheckDisksUnlocked(fsys vfs.FS, root string) (first error) {
 // checkLocks opens a file, and returns ErrInUse if one of the tests finds a lock. A missing or damaged file passes.
 func checkLocks(fsys vfs.FS, path string, tests ...func(vfs.File) (bool, error)) error {
 	f, err := fsys.OpenRead(path)
-	if isUnknown(err) {
+	if hostfs.IsUnknown(err) {
 		return err
 	}
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable/vfs"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // The file of a disk only grows, so a file that is smaller than it was has lost data. Such a file is not used, not
@@ -168,7 +169,7 @@ func (l *Orphans) checkSize(disk *logv1.OrphanedDisk, dir string) error {
 	}
 
 	orphan, err := readOrphan(l.sys, dir)
-	if isUnknown(err) {
+	if hostfs.IsUnknown(err) {
 		return err
 	}
 	return CheckSize(l.sys, disk.Path, orphan.FileBytes)

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/durable/vfs"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A Nix runner creates its images itself. This file turns such files into volumes, without copying them. For the links
@@ -73,7 +74,7 @@ func (v *Volumes) isNameOf(uid, path string) (bool, error) {
 	other, otherErr := v.sys.Lstat(path)
 	disk, diskErr := v.sys.Lstat(v.DiskPath(uid))
 	for _, err := range []error{otherErr, diskErr} {
-		if isUnknown(err) {
+		if hostfs.IsUnknown(err) {
 			return false, err
 		}
 	}

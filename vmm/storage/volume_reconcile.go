@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -262,7 +263,7 @@ func (v *Volumes) remove(desired *logv1.DesiredVolume) error {
 // isStaleRemoval reports whether a request to remove a volume may be meant for another file than the present one.
 func (v *Volumes) isStaleRemoval(desired *logv1.DesiredVolume) (bool, error) {
 	record, err := v.readRecord(desired.Uid)
-	if isUnknown(err) {
+	if hostfs.IsUnknown(err) {
 		return false, err
 	}
 	if err != nil {

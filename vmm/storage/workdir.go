@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/durable/vfs"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A Nix runner finds its images in its working directory. An image with one copy is a hard link to the file of its volume,
@@ -179,7 +180,7 @@ func (v *Volumes) followRunner(dir WorkDir, open OpenVolume) (isReplaced bool, _
 	}
 
 	err = v.replaceImage(open.Volume, dir.pathOf(open))
-	isLasting := !isUnknown(err) || errors.Is(err, unix.EPERM) // a directory can't be linked
+	isLasting := !hostfs.IsUnknown(err) || errors.Is(err, unix.EPERM) // a directory can't be linked
 	if err != nil && isLasting {
 		return true, fmt.Errorf("%w: %w", ErrUnfitImage, err)
 	}
@@ -203,7 +204,7 @@ func (v *Volumes) inspectImage(dir WorkDir, open OpenVolume) (imageState, error)
 
 	// This call also repeats a failed sync of the record's directory: see durability.go.
 	image, imageErr := v.sys.Lstat(dir.pathOf(open))
-	if isUnknown(imageErr) {
+	if hostfs.IsUnknown(imageErr) {
 		return imageKept, imageErr
 	}
 	if replaceable == 0 {
@@ -211,7 +212,7 @@ func (v *Volumes) inspectImage(dir WorkDir, open OpenVolume) (imageState, error)
 	}
 
 	disk, err := v.sys.Lstat(v.DiskPath(open.Volume))
-	if isUnknown(err) {
+	if hostfs.IsUnknown(err) {
 		return imageKept, err
 	}
 	if disk.ID.Inode != replaceable {

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
@@ -22,12 +24,15 @@ const maxParallelAdoptions = 32
 
 // adoptVMs recovers every VM that has a directory here, whether or not it is running.
 func (h *Host) adoptVMs() ([]*vm, error) {
-	uids, err := h.listUIDs()
+	// An adoption can't be undone, so all start files and records are read first.
+	starts, err := h.readStartFiles()
+	if err != nil {
+		return nil, fmt.Errorf("read the run directories of this host: %w", err)
+	}
+	uids, err := h.listUIDs(starts)
 	if err != nil {
 		return nil, fmt.Errorf("list the VMs of this host: %w", err)
 	}
-
-	// An adoption can't be undone, so all records are read first.
 	records := make([]*record, len(uids))
 	for i, uid := range uids {
 		records[i], err = readRecordToAdopt(h.paths.stateOf(uid), h.cfg.Log)
@@ -44,15 +49,15 @@ func (h *Host) adoptVMs() ([]*vm, error) {
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			found[i] = h.newVM(uid)
-			found[i].adoptInstance(records[i])
+			found[i].adoptInstance(records[i], starts[uid])
 		})
 	}
 	adoptions.Wait()
 	return found, nil
 }
 
-// listUIDs returns the sorted uids of all VMs that have a state directory, a run directory or an unsettled revert.
-func (h *Host) listUIDs() ([]string, error) {
+// listUIDs returns the sorted uids of all VMs that have a state directory, a start file or an unsettled revert.
+func (h *Host) listUIDs(starts map[string]*shim.Start) ([]string, error) {
 	states, err := os.ReadDir(h.paths.statesDir())
 	if err != nil {
 		return nil, err
@@ -61,11 +66,8 @@ func (h *Host) listUIDs() ([]string, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	uids, err := h.listUIDsOfRunDirs()
-	if err != nil {
-		return nil, err
-	}
 
+	uids := slices.Collect(maps.Keys(starts))
 	for _, entry := range slices.Concat(states, reverts) {
 		if entry.IsDir() && storage.CheckUID(entry.Name()) == nil {
 			uids = append(uids, entry.Name())
@@ -75,17 +77,21 @@ func (h *Host) listUIDs() ([]string, error) {
 	return slices.Compact(uids), nil
 }
 
-// listUIDsOfRunDirs returns the uids in the start files, because the name of a run directory is only a hash.
-func (h *Host) listUIDsOfRunDirs() ([]string, error) {
+// readStartFiles returns the start files by their uids, because the name of a run directory is only a hash. A failed read
+// is an error, because the adoption would discard the exit of a VM that has ended, and a finished job would run again.
+func (h *Host) readStartFiles() (map[string]*shim.Start, error) {
 	entries, err := os.ReadDir(h.paths.runsDir())
 	if err != nil {
 		return nil, err
 	}
 
-	var uids []string
+	starts := map[string]*shim.Start{}
 	for _, entry := range entries {
 		dir := filepath.Join(h.paths.runsDir(), entry.Name())
 		start, err := vmdir.ReadStart(dir)
+		if hostfs.IsUnknown(err) {
+			return nil, err
+		}
 		if err != nil {
 			// Without a start file, the VM is unknown. An unused directory is removed, and a live VM runs
 			// only as long as its lease.
@@ -98,10 +104,10 @@ func (h *Host) listUIDsOfRunDirs() ([]string, error) {
 
 		uid := start.Instance.UID
 		if storage.CheckUID(uid) == nil && h.paths.runOf(uid) == dir {
-			uids = append(uids, uid)
+			starts[uid] = &start
 		}
 	}
-	return uids, nil
+	return starts, nil
 }
 
 // readRecordToAdopt returns the record in a state directory, or nil if it is missing or damaged. A failed read is an error,
@@ -118,12 +124,9 @@ func readRecordToAdopt(dir string, log *slog.Logger) (*record, error) {
 }
 
 // adoptInstance recovers a VM's state from its record, run directory and shim when the daemon
-// starts. The record may be nil.
-func (v *vm) adoptInstance(rec *record) {
-	found := vmrecord.Found{UID: v.uid, BootID: v.h.bootID, Stored: rec.core()}
-	if start, err := vmdir.ReadStart(v.paths.Run); err == nil {
-		found.Start = &start
-	}
+// starts. The record and the start file may be nil.
+func (v *vm) adoptInstance(rec *record, start *shim.Start) {
+	found := vmrecord.Found{UID: v.uid, BootID: v.h.bootID, Stored: rec.core(), Start: start}
 	shimState := v.adoptShim()
 	found.Shim = shimState.Shim
 	found.ShimResponds = shimState.Fate == shimclient.Alive

@@ -13,7 +13,7 @@ type Found struct {
 	UID string
 	// BootID is the host's present boot id.
 	BootID string
-	// Stored and Start are the record and the start file. Each is nil if it is missing or unreadable.
+	// Stored and Start are the record and the start file. Each is nil if it is missing or damaged.
 	Stored *Record
 	Start  *shim.Start
 	Traces Traces

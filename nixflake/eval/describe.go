@@ -1,6 +1,7 @@
 package eval
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -25,6 +26,10 @@ type describedVM struct {
 	// These are empty for a VM of another system. Config is also nil for a package that is a runner.
 	Derivation, StorePath string
 	Config                *nixflake.Config
+	NeedsHugePages        bool
+	Taps                  []struct{ ID, Link string }
+	// TapScript is microvm.binScripts.tap-up, to which a guest may add the command that attaches a tap.
+	TapScript string
 	// These are added after the evaluation.
 	BuildInputs, Warnings []string
 }
@@ -129,6 +134,10 @@ func (d *describedVM) record(name, key string, flake *blixardv1.Flake) (*blixard
 		return nil, &Error{What: fmt.Sprintf("the VM %s: %v", name, err), Next: "correct the flake, or leave the VM out of a deploy with --skip " + advice.Word(name)}
 	}
 	vm.WithoutPreStart = d.Config != nil && d.Config.WithoutPreStart
+	vm.NeedsHugePages = d.NeedsHugePages
+	for _, tap := range d.Taps {
+		vm.Taps = append(vm.Taps, &blixardv1.GuestTap{Id: tap.ID, Link: cmp.Or(tap.Link, bridgeInScript(d.TapScript, tap.ID))})
+	}
 	flake.Config = config
 	flake.Derivation = d.Derivation
 	flake.StorePath = d.StorePath

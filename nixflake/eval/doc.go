@@ -9,6 +9,12 @@
 // belong to a flake, and the derivations are those of `nix build` with Blixard's modules. Each question to the flake is
 // `nix eval REF#. --apply` with a function of modules/user-flake.nix, in a process of its own.
 //
+// # Hosts
+//
+// A NixOS host may have units and networks around a VM, which no option of the guest shows. Reading them takes seconds, so
+// only a request with host queries does that. Nix extracts the definitions of a host (modules/host-units.nix and
+// host-networks.nix), and this package finds those that concern a VM. A failure is a part of the answer, and not an error.
+//
 // # Consent
 //
 // Every user of a machine can read its store. So Open proceeds in an order that copies nothing private before the user

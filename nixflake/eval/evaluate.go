@@ -47,11 +47,18 @@ type index struct {
 // kind tells whether a NixOS configuration is a VM, or hosts some.
 type kind struct {
 	IsGuest bool
-	Hosted  []string
+	// IsHost means that the configuration has the host module of microvm.nix.
+	IsHost bool
+	// Hosted has the names in microvm.vms, and Autostarted the other ones in microvm.autostart.
+	Hosted, Autostarted []string
 	// Namesakes are those of Hosted for whose name the flake has another system at its top level.
 	Namesakes []string
 	// Ignored has FlakeVM.ignored by the names in Hosted.
 	Ignored map[string][]string
+}
+
+func (k kind) lists(name string) bool {
+	return slices.Contains(k.Hosted, name) || slices.Contains(k.Autostarted, name)
 }
 
 // Evaluate returns the VMs that a query selects. A selected VM that can't be evaluated is an error.
@@ -69,6 +76,9 @@ func (f *Flake) Evaluate(ctx context.Context, q Query) (*Result, error) {
 	switch {
 	case q.Request.GetOnlySummary():
 		summary.Project, err = ask[string](ctx, e.session, "the flake", question{Function: "project"})
+		if err == nil && len(q.Request.HostQueries) > 0 {
+			summary.HostReport, err = e.readHosts(ctx)
+		}
 	case len(q.Request.GetAttributes()) > 0:
 		result.VMs, err = e.findNamed(ctx)
 	default:
@@ -201,6 +211,11 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 		}
 	}
 
+	for _, name := range entries[e.request.GetSelection().GetHost()].Autostarted {
+		if !e.selects(name) { // it need not have a system in this flake
+			summary.Skipped = append(summary.Skipped, name)
+		}
+	}
 	summary.Skipped = append(summary.Skipped, e.presumedVMs(result.VMs, unread)...)
 	summary.Skipped = slices.Compact(slices.Sorted(slices.Values(summary.Skipped)))
 
@@ -217,18 +232,48 @@ func (e *evaluation) narrowTo(ctx context.Context, flake index, host string) (in
 	if !slices.Contains(flake.Configurations, host) {
 		return index{}, &Error{What: "the flake has no nixosConfigurations." + host, Next: next}
 	}
-	found, err := e.classify(ctx, host)
+	found, err := e.classifyLeniently(ctx, host)
 	if err != nil {
 		return index{}, err
 	}
-	if len(found.Hosted) == 0 {
-		return index{}, &Error{What: "nixosConfigurations." + host + " has no microvm.vms", Next: next}
+	if found.broken.GetMayHaveVms() {
+		return index{}, errors.New(found.broken.Error)
+	}
+	if len(found.Hosted)+len(found.Autostarted) == 0 {
+		return index{}, &Error{What: "nixosConfigurations." + host + " has no microvm.vms, and no names in microvm.autostart", Next: next}
+	}
+	if err := e.checkAutostarted(ctx, flake, host, found.Autostarted); err != nil {
+		return index{}, err
 	}
 
-	isUnlisted := func(name string) bool { return !slices.Contains(found.Hosted, name) }
+	isUnlisted := func(name string) bool { return !found.lists(name) }
 	flake.Declared = slices.DeleteFunc(flake.Declared, isUnlisted)
 	flake.Configurations = append(slices.DeleteFunc(flake.Configurations, isUnlisted), host)
 	return flake, nil
+}
+
+// checkAutostarted refuses a selected name of a host's microvm.autostart for which the flake has no system. The command
+// `microvm -c` can install a VM from any flake.
+func (e *evaluation) checkAutostarted(ctx context.Context, flake index, host string, names []string) error {
+	_, err := each(ctx, names, func(ctx context.Context, name string) (struct{}, error) {
+		if !e.selects(name) || slices.Contains(flake.Declared, name) {
+			return struct{}{}, nil
+		}
+
+		// The search uses the cached result, and handles a failure.
+		if slices.Contains(flake.Configurations, name) {
+			found, err := e.describeTopLevel(ctx, name)
+			if err != nil || found.IsGuest {
+				return struct{}{}, nil
+			}
+		}
+		return struct{}{}, &Error{
+			What: fmt.Sprintf("microvm.autostart of %s names %s, and the flake has no such VM in nixosConfigurations", host, name),
+			Next: fmt.Sprintf("add --skip %s, and deploy that VM from the flake that the file %s on the host names",
+				advice.Word(name), advice.Word("/var/lib/microvms/"+name+"/flake")),
+		}
+	})
+	return err
 }
 
 // prefersHosted reports whether the microvm.vms of a host define a VM, although the top level of the flake has one with

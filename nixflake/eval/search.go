@@ -106,6 +106,15 @@ func (e *evaluation) classify(ctx context.Context, name string) (found kind, _ e
 	return ask[kind](ctx, e.session, "nixosConfigurations."+name, classification(name, e.request.GetSelection().GetOnly()...))
 }
 
+// classifyLeniently is classify, but returns what remains known of a configuration that can't be evaluated.
+func (e *evaluation) classifyLeniently(ctx context.Context, name string) (topLevel, error) {
+	found, err := e.classify(ctx, name)
+	if _, isRefusal := errors.AsType[*Error](err); err == nil || isRefusal {
+		return topLevel{kind: found}, err
+	}
+	return e.readBroken(ctx, name, err)
+}
+
 // topLevel is what a name in blixard.vms or nixosConfigurations stands for.
 type topLevel struct {
 	kind

@@ -18,6 +18,10 @@ let
   isPackage = found: found.type or null == "derivation";
   isGuest = found: found ? config.microvm.declaredRunner && found.config.microvm.guest.enable or true;
   hostedBy = configuration: if isGuest configuration then { } else configuration.config.microvm.vms or { };
+  # The command `microvm -c` installs a VM of nixosConfigurations, which its host then names only in microvm.autostart.
+  autostartedBy = configuration:
+    if isGuest configuration then [ ]
+    else filter (name: ! hostedBy configuration ? ${name}) configuration.config.microvm.autostart or [ ];
 
   # An element of microvm.vms has its system in one of three options.
   systemsIn = name: entry: [
@@ -69,10 +73,14 @@ let
     in
     {
       isGuest = isGuest configuration;
+      isHost = ! isGuest configuration && configuration ? config.microvm.vms;
       hosted = attrNames hosted;
+      autostarted = autostartedBy configuration;
       namesakes = filter (name: hasNamesake name hosted.${name}) selected;
       ignored = listToAttrs (map (name: { inherit name; value = ignoredIn name hosted.${name}; }) selected);
     };
+
+  tapsOf = vm: filter (interface: interface.type != "user") vm.config.microvm.interfaces or [ ];
 
   # Finds the VM at a path of attributes. A single name stands for blixard.vms and nixosConfigurations.
   locate = path: system: rec {
@@ -135,9 +143,27 @@ in
       isGuest = true;
       vm = { system = hostSystemOf found; inherit options ignored; } // (
         if hostSystemOf found != system then { }
-        else { inherit (guest) config; derivation = guest.runner.drvPath; storePath = guest.runner.outPath; }
+        else {
+          inherit (guest) config;
+          derivation = guest.runner.drvPath;
+          storePath = guest.runner.outPath;
+          needsHugePages = found.config.microvm.hugepageMem or false;
+          taps = map (tap: { inherit (tap) id; link = if tap.type == "macvtap" then tap.macvtap.link else tap.bridge or null; }) (tapsOf found);
+          tapScript = found.config.microvm.binScripts.tap-up or "";
+        }
       );
     };
+
+  # These three describe what a host configures around its VMs.
+  hostUnits = { name }: import ./host-units.nix configurations.${name};
+  hostNetworks = { name }: import ./host-networks.nix configurations.${name}.config;
+  hostTaps = { name }:
+    let
+      host = configurations.${name};
+      hosted = mapAttrs vmIn (hostedBy host);
+      vms = builtins.attrValues hosted ++ map (vm: configurations.${vm} or null) (autostartedBy host);
+    in
+    map (tap: tap.id) (builtins.concatMap tapsOf vms);
 
   # The last two functions take the argument of a describe that has failed. The fault is Blixard's if the first one
   # returns true and the second one fails. A system of flake-module.nix can't do without Blixard's modules, so its

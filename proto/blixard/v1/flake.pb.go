@@ -36,7 +36,9 @@ type EvaluateFlakeRequest struct {
 	// Evaluate no VM, and return only the summary.
 	OnlySummary bool `protobuf:"varint,5,opt,name=only_summary,json=onlySummary,proto3" json:"only_summary,omitempty"`
 	// The result is only for a plan: the host need not have the derivations, and Flake.source_node stays empty.
-	DryRun        bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Only with only_summary: the VMs whose hosts the summary should describe. That takes seconds for each host.
+	HostQueries   []*HostQuery `protobuf:"bytes,2140,rep,name=host_queries,json=hostQueries,proto3" json:"host_queries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -120,6 +122,460 @@ func (x *EvaluateFlakeRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *EvaluateFlakeRequest) GetHostQueries() []*HostQuery {
+	if x != nil {
+		return x.HostQueries
+	}
+	return nil
+}
+
+// HostQuery asks what the hosts of a flake configure around one of its VMs.
+type HostQuery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// As Flake.attribute.
+	Attribute string `protobuf:"bytes,2,opt,name=attribute,proto3" json:"attribute,omitempty"`
+	// The element of nixosConfigurations to read; empty: those that list the VM, or else all with microvm.nix's host module.
+	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	// The name of the node of a take-over. If one of several hosts has this name, only that host is read.
+	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	// As FlakeVM.taps.
+	Taps          []*GuestTap `protobuf:"bytes,5,rep,name=taps,proto3" json:"taps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostQuery) Reset() {
+	*x = HostQuery{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostQuery) ProtoMessage() {}
+
+func (x *HostQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostQuery.ProtoReflect.Descriptor instead.
+func (*HostQuery) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *HostQuery) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *HostQuery) GetAttribute() string {
+	if x != nil {
+		return x.Attribute
+	}
+	return ""
+}
+
+func (x *HostQuery) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *HostQuery) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *HostQuery) GetTaps() []*GuestTap {
+	if x != nil {
+		return x.Taps
+	}
+	return nil
+}
+
+// GuestTap is an element of microvm.interfaces with the type tap, macvtap or bridge.
+type GuestTap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The bridge or other link to which the runner attaches the interface; empty: the host must attach it.
+	Link          string `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuestTap) Reset() {
+	*x = GuestTap{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuestTap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuestTap) ProtoMessage() {}
+
+func (x *GuestTap) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuestTap.ProtoReflect.Descriptor instead.
+func (*GuestTap) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *GuestTap) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *GuestTap) GetLink() string {
+	if x != nil {
+		return x.Link
+	}
+	return ""
+}
+
+// HostReport is the answer to the host queries of a request.
+type HostReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One entry for each VM and each of its hosts.
+	Hosts         []*MicrovmHost `protobuf:"bytes,1,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostReport) Reset() {
+	*x = HostReport{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostReport) ProtoMessage() {}
+
+func (x *HostReport) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostReport.ProtoReflect.Descriptor instead.
+func (*HostReport) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HostReport) GetHosts() []*MicrovmHost {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
+// MicrovmHost is what an element of nixosConfigurations configures around a VM. It omits the definitions of
+// microvm.nix and of Blixard.
+type MicrovmHost struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The name of the element.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The first line of the error, if the host can't be evaluated. The other fields may then be incomplete.
+	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// microvm@NAME, its helper units and their templates, as far as the host has its own settings for them.
+	Settings []*HostUnit `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"`
+	// The other units that depend on those, or name the VM in a script.
+	Units []*HostUnit `protobuf:"bytes,5,rep,name=units,proto3" json:"units,omitempty"`
+	// One entry for each of HostQuery.taps, unless the networks can't be evaluated.
+	Networks      []*TapNetwork `protobuf:"bytes,6,rep,name=networks,proto3" json:"networks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmHost) Reset() {
+	*x = MicrovmHost{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmHost) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmHost) ProtoMessage() {}
+
+func (x *MicrovmHost) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmHost.ProtoReflect.Descriptor instead.
+func (*MicrovmHost) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MicrovmHost) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *MicrovmHost) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MicrovmHost) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *MicrovmHost) GetSettings() []*HostUnit {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *MicrovmHost) GetUnits() []*HostUnit {
+	if x != nil {
+		return x.Units
+	}
+	return nil
+}
+
+func (x *MicrovmHost) GetNetworks() []*TapNetwork {
+	if x != nil {
+		return x.Networks
+	}
+	return nil
+}
+
+// HostUnit is a systemd unit of a host.
+type HostUnit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For example backup.service.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Its options that concern the VM, such as serviceConfig.CPUQuota. A dependency is followed by its values.
+	Options []string `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty"`
+	// The timers, paths and sockets that start the unit.
+	Triggers      []string `protobuf:"bytes,3,rep,name=triggers,proto3" json:"triggers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostUnit) Reset() {
+	*x = HostUnit{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostUnit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostUnit) ProtoMessage() {}
+
+func (x *HostUnit) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostUnit.ProtoReflect.Descriptor instead.
+func (*HostUnit) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *HostUnit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HostUnit) GetOptions() []string {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *HostUnit) GetTriggers() []string {
+	if x != nil {
+		return x.Triggers
+	}
+	return nil
+}
+
+// TapNetwork is the network to which a host attaches an interface of a VM.
+type TapNetwork struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As GuestTap.id.
+	Tap string `protobuf:"bytes,1,opt,name=tap,proto3" json:"tap,omitempty"`
+	// The name of the bridge or other link; empty: the tap is routed, or its network is unknown.
+	Link string `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
+	// The network exists only inside of the host.
+	Internal bool `protobuf:"varint,3,opt,name=internal,proto3" json:"internal,omitempty"`
+	// The port through which the network leaves the host. If this is empty and internal is not set, the network is unknown.
+	Uplink string `protobuf:"bytes,4,opt,name=uplink,proto3" json:"uplink,omitempty"`
+	// The IPv4 subnet, such as 10.0.0.0/24; empty: unknown.
+	Subnet string `protobuf:"bytes,5,opt,name=subnet,proto3" json:"subnet,omitempty"`
+	// The IPv4 address of the host in the network; empty: unknown.
+	Gateway string `protobuf:"bytes,6,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	// The host translates the addresses of the network.
+	Nat bool `protobuf:"varint,7,opt,name=nat,proto3" json:"nat,omitempty"`
+	// The element of MicrovmHost.settings or units whose script attaches the tap, if nothing else does.
+	AttachedBy    string `protobuf:"bytes,8,opt,name=attached_by,json=attachedBy,proto3" json:"attached_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TapNetwork) Reset() {
+	*x = TapNetwork{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TapNetwork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TapNetwork) ProtoMessage() {}
+
+func (x *TapNetwork) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TapNetwork.ProtoReflect.Descriptor instead.
+func (*TapNetwork) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TapNetwork) GetTap() string {
+	if x != nil {
+		return x.Tap
+	}
+	return ""
+}
+
+func (x *TapNetwork) GetLink() string {
+	if x != nil {
+		return x.Link
+	}
+	return ""
+}
+
+func (x *TapNetwork) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
+}
+
+func (x *TapNetwork) GetUplink() string {
+	if x != nil {
+		return x.Uplink
+	}
+	return ""
+}
+
+func (x *TapNetwork) GetSubnet() string {
+	if x != nil {
+		return x.Subnet
+	}
+	return ""
+}
+
+func (x *TapNetwork) GetGateway() string {
+	if x != nil {
+		return x.Gateway
+	}
+	return ""
+}
+
+func (x *TapNetwork) GetNat() bool {
+	if x != nil {
+		return x.Nat
+	}
+	return false
+}
+
+func (x *TapNetwork) GetAttachedBy() string {
+	if x != nil {
+		return x.AttachedBy
+	}
+	return ""
+}
+
 // ImportedPaths are the imports of one VM.
 type ImportedPaths struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -130,7 +586,7 @@ type ImportedPaths struct {
 
 func (x *ImportedPaths) Reset() {
 	*x = ImportedPaths{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	mi := &file_blixard_v1_flake_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -142,7 +598,7 @@ func (x *ImportedPaths) String() string {
 func (*ImportedPaths) ProtoMessage() {}
 
 func (x *ImportedPaths) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	mi := &file_blixard_v1_flake_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -155,7 +611,7 @@ func (x *ImportedPaths) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedPaths.ProtoReflect.Descriptor instead.
 func (*ImportedPaths) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ImportedPaths) GetPaths() []*ImportedPath {
@@ -172,7 +628,7 @@ type VMSelection struct {
 	Only []string `protobuf:"bytes,1,rep,name=only,proto3" json:"only,omitempty"`
 	// The names of the VMs to leave out.
 	Skip []string `protobuf:"bytes,2,rep,name=skip,proto3" json:"skip,omitempty"`
-	// An element of nixosConfigurations. If it is set, the result knows only the VMs in its microvm.vms.
+	// An element of nixosConfigurations. If it is set, the result knows only the VMs in its microvm.vms and microvm.autostart.
 	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	// The attributes of existing VMs, by their names. They decide between hosts that have a VM with the same name.
 	Deployed      map[string]string `protobuf:"bytes,4,rep,name=deployed,proto3" json:"deployed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -182,7 +638,7 @@ type VMSelection struct {
 
 func (x *VMSelection) Reset() {
 	*x = VMSelection{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	mi := &file_blixard_v1_flake_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -194,7 +650,7 @@ func (x *VMSelection) String() string {
 func (*VMSelection) ProtoMessage() {}
 
 func (x *VMSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	mi := &file_blixard_v1_flake_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -207,7 +663,7 @@ func (x *VMSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSelection.ProtoReflect.Descriptor instead.
 func (*VMSelection) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VMSelection) GetOnly() []string {
@@ -251,7 +707,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	mi := &file_blixard_v1_flake_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -263,7 +719,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	mi := &file_blixard_v1_flake_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -276,7 +732,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *EvaluateFlakeResponse) GetSummary() *FlakeSummary {
@@ -316,14 +772,16 @@ type FlakeSummary struct {
 	// The settings that Blixard does not apply, such as nixConfig.substituters.
 	Ignored []string `protobuf:"bytes,6,rep,name=ignored,proto3" json:"ignored,omitempty"`
 	// Only for a flake without VMs: the names of its packages that are runners of microvm.nix.
-	Runners       []string `protobuf:"bytes,7,rep,name=runners,proto3" json:"runners,omitempty"`
+	Runners []string `protobuf:"bytes,7,rep,name=runners,proto3" json:"runners,omitempty"`
+	// Set if the request has host_queries, unless a node of 0.1.0 has evaluated the flake.
+	HostReport    *HostReport `protobuf:"bytes,2141,opt,name=host_report,json=hostReport,proto3" json:"host_report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FlakeSummary) Reset() {
 	*x = FlakeSummary{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	mi := &file_blixard_v1_flake_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -335,7 +793,7 @@ func (x *FlakeSummary) String() string {
 func (*FlakeSummary) ProtoMessage() {}
 
 func (x *FlakeSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	mi := &file_blixard_v1_flake_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -348,7 +806,7 @@ func (x *FlakeSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlakeSummary.ProtoReflect.Descriptor instead.
 func (*FlakeSummary) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FlakeSummary) GetProject() string {
@@ -400,6 +858,13 @@ func (x *FlakeSummary) GetRunners() []string {
 	return nil
 }
 
+func (x *FlakeSummary) GetHostReport() *HostReport {
+	if x != nil {
+		return x.HostReport
+	}
+	return nil
+}
+
 // BrokenConfiguration is an element of nixosConfigurations that can't be evaluated.
 type BrokenConfiguration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -414,7 +879,7 @@ type BrokenConfiguration struct {
 
 func (x *BrokenConfiguration) Reset() {
 	*x = BrokenConfiguration{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	mi := &file_blixard_v1_flake_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -426,7 +891,7 @@ func (x *BrokenConfiguration) String() string {
 func (*BrokenConfiguration) ProtoMessage() {}
 
 func (x *BrokenConfiguration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[5]
+	mi := &file_blixard_v1_flake_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -439,7 +904,7 @@ func (x *BrokenConfiguration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrokenConfiguration.ProtoReflect.Descriptor instead.
 func (*BrokenConfiguration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BrokenConfiguration) GetName() string {
@@ -487,13 +952,17 @@ type FlakeVM struct {
 	FailureAction FailureAction `protobuf:"varint,20,opt,name=failure_action,json=failureAction,proto3,enum=blixard.v1.FailureAction" json:"failure_action,omitempty"`
 	// The evaluation has shown that microvm.preStart is empty, so the runner writes no files that copies would lack.
 	WithoutPreStart bool `protobuf:"varint,21,opt,name=without_pre_start,json=withoutPreStart,proto3" json:"without_pre_start,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// microvm.hugepageMem is set.
+	NeedsHugePages bool `protobuf:"varint,2142,opt,name=needs_huge_pages,json=needsHugePages,proto3" json:"needs_huge_pages,omitempty"`
+	// The interfaces that the flake declares on the host.
+	Taps          []*GuestTap `protobuf:"bytes,2143,rep,name=taps,proto3" json:"taps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FlakeVM) Reset() {
 	*x = FlakeVM{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[6]
+	mi := &file_blixard_v1_flake_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +974,7 @@ func (x *FlakeVM) String() string {
 func (*FlakeVM) ProtoMessage() {}
 
 func (x *FlakeVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[6]
+	mi := &file_blixard_v1_flake_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +987,7 @@ func (x *FlakeVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlakeVM.ProtoReflect.Descriptor instead.
 func (*FlakeVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FlakeVM) GetName() string {
@@ -598,6 +1067,20 @@ func (x *FlakeVM) GetWithoutPreStart() bool {
 	return false
 }
 
+func (x *FlakeVM) GetNeedsHugePages() bool {
+	if x != nil {
+		return x.NeedsHugePages
+	}
+	return false
+}
+
+func (x *FlakeVM) GetTaps() []*GuestTap {
+	if x != nil {
+		return x.Taps
+	}
+	return nil
+}
+
 type FindMissingPathsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the host; empty: the cluster chooses one, and the same one each time.
@@ -612,7 +1095,7 @@ type FindMissingPathsRequest struct {
 
 func (x *FindMissingPathsRequest) Reset() {
 	*x = FindMissingPathsRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[7]
+	mi := &file_blixard_v1_flake_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -624,7 +1107,7 @@ func (x *FindMissingPathsRequest) String() string {
 func (*FindMissingPathsRequest) ProtoMessage() {}
 
 func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[7]
+	mi := &file_blixard_v1_flake_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -637,7 +1120,7 @@ func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FindMissingPathsRequest) GetNode() string {
@@ -673,7 +1156,7 @@ type FindMissingPathsResponse struct {
 
 func (x *FindMissingPathsResponse) Reset() {
 	*x = FindMissingPathsResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[8]
+	mi := &file_blixard_v1_flake_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +1168,7 @@ func (x *FindMissingPathsResponse) String() string {
 func (*FindMissingPathsResponse) ProtoMessage() {}
 
 func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[8]
+	mi := &file_blixard_v1_flake_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +1181,7 @@ func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FindMissingPathsResponse) GetNode() string {
@@ -729,7 +1212,7 @@ type UploadClosureRequest struct {
 
 func (x *UploadClosureRequest) Reset() {
 	*x = UploadClosureRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[9]
+	mi := &file_blixard_v1_flake_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -741,7 +1224,7 @@ func (x *UploadClosureRequest) String() string {
 func (*UploadClosureRequest) ProtoMessage() {}
 
 func (x *UploadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[9]
+	mi := &file_blixard_v1_flake_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -754,7 +1237,7 @@ func (x *UploadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadClosureRequest.ProtoReflect.Descriptor instead.
 func (*UploadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UploadClosureRequest) GetPart() isUploadClosureRequest_Part {
@@ -813,7 +1296,7 @@ type UploadClosureHeader struct {
 
 func (x *UploadClosureHeader) Reset() {
 	*x = UploadClosureHeader{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[10]
+	mi := &file_blixard_v1_flake_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +1308,7 @@ func (x *UploadClosureHeader) String() string {
 func (*UploadClosureHeader) ProtoMessage() {}
 
 func (x *UploadClosureHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[10]
+	mi := &file_blixard_v1_flake_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +1321,7 @@ func (x *UploadClosureHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadClosureHeader.ProtoReflect.Descriptor instead.
 func (*UploadClosureHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UploadClosureHeader) GetNode() string {
@@ -863,7 +1346,7 @@ type UploadClosureResponse struct {
 
 func (x *UploadClosureResponse) Reset() {
 	*x = UploadClosureResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	mi := &file_blixard_v1_flake_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +1358,7 @@ func (x *UploadClosureResponse) String() string {
 func (*UploadClosureResponse) ProtoMessage() {}
 
 func (x *UploadClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	mi := &file_blixard_v1_flake_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1371,7 @@ func (x *UploadClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadClosureResponse.ProtoReflect.Descriptor instead.
 func (*UploadClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{17}
 }
 
 type EnsureHostKeyRequest struct {
@@ -903,7 +1386,7 @@ type EnsureHostKeyRequest struct {
 
 func (x *EnsureHostKeyRequest) Reset() {
 	*x = EnsureHostKeyRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[12]
+	mi := &file_blixard_v1_flake_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +1398,7 @@ func (x *EnsureHostKeyRequest) String() string {
 func (*EnsureHostKeyRequest) ProtoMessage() {}
 
 func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[12]
+	mi := &file_blixard_v1_flake_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +1411,7 @@ func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnsureHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *EnsureHostKeyRequest) GetName() string {
@@ -960,7 +1443,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[13]
+	mi := &file_blixard_v1_flake_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -972,7 +1455,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[13]
+	mi := &file_blixard_v1_flake_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -985,7 +1468,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HostKey) GetName() string {
@@ -1014,7 +1497,7 @@ var File_blixard_v1_flake_proto protoreflect.FileDescriptor
 const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/flake.proto\x12\n" +
-	"blixard.v1\x1a\x19blixard/v1/document.proto\x1a\x15blixard/v1/spec.proto\"\xd1\x04\n" +
+	"blixard.v1\x1a\x19blixard/v1/document.proto\x1a\x15blixard/v1/spec.proto\"\x8c\x05\n" +
 	"\x14EvaluateFlakeRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12G\n" +
 	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x12P\n" +
@@ -1024,7 +1507,8 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\tselection\x18\x14 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\x12G\n" +
 	"\aimports\x18\x04 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.ImportsEntryR\aimports\x12!\n" +
 	"\fonly_summary\x18\x05 \x01(\bR\vonlySummary\x12\x17\n" +
-	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x1a:\n" +
+	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x129\n" +
+	"\fhost_queries\x18\xdc\x10 \x03(\v2\x15.blixard.v1.HostQueryR\vhostQueries\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
@@ -1033,7 +1517,41 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aU\n" +
 	"\fImportsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.ImportedPathsR\x05value:\x028\x01\"?\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.ImportedPathsR\x05value:\x028\x01\"\x8b\x01\n" +
+	"\tHostQuery\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1c\n" +
+	"\tattribute\x18\x02 \x01(\tR\tattribute\x12\x12\n" +
+	"\x04host\x18\x03 \x01(\tR\x04host\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\x12(\n" +
+	"\x04taps\x18\x05 \x03(\v2\x14.blixard.v1.GuestTapR\x04taps\".\n" +
+	"\bGuestTap\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04link\x18\x02 \x01(\tR\x04link\";\n" +
+	"\n" +
+	"HostReport\x12-\n" +
+	"\x05hosts\x18\x01 \x03(\v2\x17.blixard.v1.MicrovmHostR\x05hosts\"\xd9\x01\n" +
+	"\vMicrovmHost\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x120\n" +
+	"\bsettings\x18\x04 \x03(\v2\x14.blixard.v1.HostUnitR\bsettings\x12*\n" +
+	"\x05units\x18\x05 \x03(\v2\x14.blixard.v1.HostUnitR\x05units\x122\n" +
+	"\bnetworks\x18\x06 \x03(\v2\x16.blixard.v1.TapNetworkR\bnetworks\"T\n" +
+	"\bHostUnit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aoptions\x18\x02 \x03(\tR\aoptions\x12\x1a\n" +
+	"\btriggers\x18\x03 \x03(\tR\btriggers\"\xcb\x01\n" +
+	"\n" +
+	"TapNetwork\x12\x10\n" +
+	"\x03tap\x18\x01 \x01(\tR\x03tap\x12\x12\n" +
+	"\x04link\x18\x02 \x01(\tR\x04link\x12\x1a\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal\x12\x16\n" +
+	"\x06uplink\x18\x04 \x01(\tR\x06uplink\x12\x16\n" +
+	"\x06subnet\x18\x05 \x01(\tR\x06subnet\x12\x18\n" +
+	"\agateway\x18\x06 \x01(\tR\agateway\x12\x10\n" +
+	"\x03nat\x18\a \x01(\bR\x03nat\x12\x1f\n" +
+	"\vattached_by\x18\b \x01(\tR\n" +
+	"attachedBy\"?\n" +
 	"\rImportedPaths\x12.\n" +
 	"\x05paths\x18\x01 \x03(\v2\x18.blixard.v1.ImportedPathR\x05paths\"\xc9\x01\n" +
 	"\vVMSelection\x12\x12\n" +
@@ -1047,7 +1565,7 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x15EvaluateFlakeResponse\x122\n" +
 	"\asummary\x18\x01 \x01(\v2\x18.blixard.v1.FlakeSummaryR\asummary\x12#\n" +
 	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x1a\n" +
-	"\bprogress\x18\x03 \x01(\tR\bprogress\"\xd9\x01\n" +
+	"\bprogress\x18\x03 \x01(\tR\bprogress\"\x93\x02\n" +
 	"\fFlakeSummary\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x10\n" +
 	"\x03ref\x18\x02 \x01(\tR\x03ref\x12\x16\n" +
@@ -1055,12 +1573,14 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\askipped\x18\x04 \x03(\tR\askipped\x127\n" +
 	"\x06broken\x18\x05 \x03(\v2\x1f.blixard.v1.BrokenConfigurationR\x06broken\x12\x18\n" +
 	"\aignored\x18\x06 \x03(\tR\aignored\x12\x18\n" +
-	"\arunners\x18\a \x03(\tR\arunners\"a\n" +
+	"\arunners\x18\a \x03(\tR\arunners\x128\n" +
+	"\vhost_report\x18\xdd\x10 \x01(\v2\x16.blixard.v1.HostReportR\n" +
+	"hostReport\"a\n" +
 	"\x13BrokenConfiguration\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
 	"\fmay_have_vms\x18\x03 \x01(\bR\n" +
-	"mayHaveVms\"\xa3\x03\n" +
+	"mayHaveVms\"\xf9\x03\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
@@ -1073,7 +1593,9 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\aignored\x18\b \x03(\tR\aignored\x12\x1a\n" +
 	"\bwarnings\x18\t \x03(\tR\bwarnings\x12@\n" +
 	"\x0efailure_action\x18\x14 \x01(\x0e2\x19.blixard.v1.FailureActionR\rfailureAction\x12*\n" +
-	"\x11without_pre_start\x18\x15 \x01(\bR\x0fwithoutPreStartB\v\n" +
+	"\x11without_pre_start\x18\x15 \x01(\bR\x0fwithoutPreStart\x12)\n" +
+	"\x10needs_huge_pages\x18\xde\x10 \x01(\bR\x0eneedsHugePages\x12)\n" +
+	"\x04taps\x18\xdf\x10 \x03(\v2\x14.blixard.v1.GuestTapR\x04tapsB\v\n" +
 	"\t_replicas\"\xcb\x01\n" +
 	"\x17FindMissingPathsRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12J\n" +
@@ -1120,61 +1642,75 @@ func file_blixard_v1_flake_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_flake_proto_rawDescData
 }
 
-var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_blixard_v1_flake_proto_goTypes = []any{
 	(*EvaluateFlakeRequest)(nil),     // 0: blixard.v1.EvaluateFlakeRequest
-	(*ImportedPaths)(nil),            // 1: blixard.v1.ImportedPaths
-	(*VMSelection)(nil),              // 2: blixard.v1.VMSelection
-	(*EvaluateFlakeResponse)(nil),    // 3: blixard.v1.EvaluateFlakeResponse
-	(*FlakeSummary)(nil),             // 4: blixard.v1.FlakeSummary
-	(*BrokenConfiguration)(nil),      // 5: blixard.v1.BrokenConfiguration
-	(*FlakeVM)(nil),                  // 6: blixard.v1.FlakeVM
-	(*FindMissingPathsRequest)(nil),  // 7: blixard.v1.FindMissingPathsRequest
-	(*FindMissingPathsResponse)(nil), // 8: blixard.v1.FindMissingPathsResponse
-	(*UploadClosureRequest)(nil),     // 9: blixard.v1.UploadClosureRequest
-	(*UploadClosureHeader)(nil),      // 10: blixard.v1.UploadClosureHeader
-	(*UploadClosureResponse)(nil),    // 11: blixard.v1.UploadClosureResponse
-	(*EnsureHostKeyRequest)(nil),     // 12: blixard.v1.EnsureHostKeyRequest
-	(*HostKey)(nil),                  // 13: blixard.v1.HostKey
-	nil,                              // 14: blixard.v1.EvaluateFlakeRequest.RequireEntry
-	nil,                              // 15: blixard.v1.EvaluateFlakeRequest.AttributesEntry
-	nil,                              // 16: blixard.v1.EvaluateFlakeRequest.ImportsEntry
-	nil,                              // 17: blixard.v1.VMSelection.DeployedEntry
-	nil,                              // 18: blixard.v1.FindMissingPathsRequest.RequireEntry
-	(*ImportedPath)(nil),             // 19: blixard.v1.ImportedPath
-	(*VMSpec)(nil),                   // 20: blixard.v1.VMSpec
-	(*Dependency)(nil),               // 21: blixard.v1.Dependency
-	(FailureAction)(0),               // 22: blixard.v1.FailureAction
+	(*HostQuery)(nil),                // 1: blixard.v1.HostQuery
+	(*GuestTap)(nil),                 // 2: blixard.v1.GuestTap
+	(*HostReport)(nil),               // 3: blixard.v1.HostReport
+	(*MicrovmHost)(nil),              // 4: blixard.v1.MicrovmHost
+	(*HostUnit)(nil),                 // 5: blixard.v1.HostUnit
+	(*TapNetwork)(nil),               // 6: blixard.v1.TapNetwork
+	(*ImportedPaths)(nil),            // 7: blixard.v1.ImportedPaths
+	(*VMSelection)(nil),              // 8: blixard.v1.VMSelection
+	(*EvaluateFlakeResponse)(nil),    // 9: blixard.v1.EvaluateFlakeResponse
+	(*FlakeSummary)(nil),             // 10: blixard.v1.FlakeSummary
+	(*BrokenConfiguration)(nil),      // 11: blixard.v1.BrokenConfiguration
+	(*FlakeVM)(nil),                  // 12: blixard.v1.FlakeVM
+	(*FindMissingPathsRequest)(nil),  // 13: blixard.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil), // 14: blixard.v1.FindMissingPathsResponse
+	(*UploadClosureRequest)(nil),     // 15: blixard.v1.UploadClosureRequest
+	(*UploadClosureHeader)(nil),      // 16: blixard.v1.UploadClosureHeader
+	(*UploadClosureResponse)(nil),    // 17: blixard.v1.UploadClosureResponse
+	(*EnsureHostKeyRequest)(nil),     // 18: blixard.v1.EnsureHostKeyRequest
+	(*HostKey)(nil),                  // 19: blixard.v1.HostKey
+	nil,                              // 20: blixard.v1.EvaluateFlakeRequest.RequireEntry
+	nil,                              // 21: blixard.v1.EvaluateFlakeRequest.AttributesEntry
+	nil,                              // 22: blixard.v1.EvaluateFlakeRequest.ImportsEntry
+	nil,                              // 23: blixard.v1.VMSelection.DeployedEntry
+	nil,                              // 24: blixard.v1.FindMissingPathsRequest.RequireEntry
+	(*ImportedPath)(nil),             // 25: blixard.v1.ImportedPath
+	(*VMSpec)(nil),                   // 26: blixard.v1.VMSpec
+	(*Dependency)(nil),               // 27: blixard.v1.Dependency
+	(FailureAction)(0),               // 28: blixard.v1.FailureAction
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
-	14, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
-	15, // 1: blixard.v1.EvaluateFlakeRequest.attributes:type_name -> blixard.v1.EvaluateFlakeRequest.AttributesEntry
-	2,  // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	16, // 3: blixard.v1.EvaluateFlakeRequest.imports:type_name -> blixard.v1.EvaluateFlakeRequest.ImportsEntry
-	19, // 4: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
-	17, // 5: blixard.v1.VMSelection.deployed:type_name -> blixard.v1.VMSelection.DeployedEntry
-	4,  // 6: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
-	6,  // 7: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
-	5,  // 8: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
-	20, // 9: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
-	21, // 10: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
-	22, // 11: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
-	18, // 12: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
-	10, // 13: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
-	1,  // 14: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
-	0,  // 15: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	7,  // 16: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
-	9,  // 17: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
-	12, // 18: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	3,  // 19: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	8,  // 20: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
-	11, // 21: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
-	13, // 22: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	19, // [19:23] is the sub-list for method output_type
-	15, // [15:19] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	20, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
+	21, // 1: blixard.v1.EvaluateFlakeRequest.attributes:type_name -> blixard.v1.EvaluateFlakeRequest.AttributesEntry
+	8,  // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	22, // 3: blixard.v1.EvaluateFlakeRequest.imports:type_name -> blixard.v1.EvaluateFlakeRequest.ImportsEntry
+	1,  // 4: blixard.v1.EvaluateFlakeRequest.host_queries:type_name -> blixard.v1.HostQuery
+	2,  // 5: blixard.v1.HostQuery.taps:type_name -> blixard.v1.GuestTap
+	4,  // 6: blixard.v1.HostReport.hosts:type_name -> blixard.v1.MicrovmHost
+	5,  // 7: blixard.v1.MicrovmHost.settings:type_name -> blixard.v1.HostUnit
+	5,  // 8: blixard.v1.MicrovmHost.units:type_name -> blixard.v1.HostUnit
+	6,  // 9: blixard.v1.MicrovmHost.networks:type_name -> blixard.v1.TapNetwork
+	25, // 10: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
+	23, // 11: blixard.v1.VMSelection.deployed:type_name -> blixard.v1.VMSelection.DeployedEntry
+	10, // 12: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
+	12, // 13: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
+	11, // 14: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
+	3,  // 15: blixard.v1.FlakeSummary.host_report:type_name -> blixard.v1.HostReport
+	26, // 16: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
+	27, // 17: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
+	28, // 18: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
+	2,  // 19: blixard.v1.FlakeVM.taps:type_name -> blixard.v1.GuestTap
+	24, // 20: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
+	16, // 21: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
+	7,  // 22: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
+	0,  // 23: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	13, // 24: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
+	15, // 25: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
+	18, // 26: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	9,  // 27: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	14, // 28: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
+	17, // 29: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
+	19, // 30: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	27, // [27:31] is the sub-list for method output_type
+	23, // [23:27] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }
@@ -1184,8 +1720,8 @@ func file_blixard_v1_flake_proto_init() {
 	}
 	file_blixard_v1_document_proto_init()
 	file_blixard_v1_spec_proto_init()
-	file_blixard_v1_flake_proto_msgTypes[6].OneofWrappers = []any{}
-	file_blixard_v1_flake_proto_msgTypes[9].OneofWrappers = []any{
+	file_blixard_v1_flake_proto_msgTypes[12].OneofWrappers = []any{}
+	file_blixard_v1_flake_proto_msgTypes[15].OneofWrappers = []any{
 		(*UploadClosureRequest_Header)(nil),
 		(*UploadClosureRequest_Data)(nil),
 	}
@@ -1195,7 +1731,7 @@ func file_blixard_v1_flake_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_flake_proto_rawDesc), len(file_blixard_v1_flake_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

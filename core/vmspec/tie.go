@@ -84,11 +84,15 @@ func tieOfPath(use bootspec.PathUse) *blixardv1.HostTie {
 
 // unlabelledInterfaces returns the taps, macvtaps and bridges of a VM that requires no label. Blixard does not know
 // where they lead, so only a label can tell which hosts have the same network.
-func unlabelledInterfaces(spec *blixardv1.VMSpec) (names []string) {
+func unlabelledInterfaces(spec *blixardv1.VMSpec) []string {
 	if len(spec.GetRequire()) > 0 {
 		return nil
 	}
+	return OwnInterfaces(spec)
+}
 
+// OwnInterfaces returns the taps, macvtaps and bridges by which a VM uses networks of its host.
+func OwnInterfaces(spec *blixardv1.VMSpec) (names []string) {
 	config := spec.GetFlake().GetConfig()
 	names = slices.Clone(config.GetHostInterfaces())
 	if config.GetNeedsBridgeHelper() {

@@ -52,6 +52,10 @@ type Service struct {
 	// BuildInputs and WithoutPreStart are as in FlakeVM.
 	BuildInputs     []string
 	WithoutPreStart bool
+	// NeedsHugePages and Taps are also as in FlakeVM. Hosts is empty unless [Service.NeedsHosts].
+	NeedsHugePages bool
+	Taps           []*blixardv1.GuestTap
+	Hosts          []*blixardv1.MicrovmHost
 	// Recreate defines when the VMs of a container image get a new writable layer, besides with another image.
 	Recreate RecreatePolicy
 	// Growth is nil unless the service is from a compose file.

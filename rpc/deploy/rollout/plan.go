@@ -109,6 +109,7 @@ func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
 	p.warnOfOtherOwner()
 	p.warnOfHostAccess()
 	p.warnOfForgottenShares()
+	p.noteHosts()
 	p.noteMemoryExcesses()
 	p.noteClients()
 	return p, nil
@@ -550,7 +551,8 @@ func (p *Plan) compare(c *Change) {
 	}
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
-	changesOnlyRecord := !c.Updates() && c.record.DeferredCopies != deferredCopiesOf(vm)
+	hasOtherNetworks := !slices.Equal(c.record.InternalNetworks, RecordOf(vm.Annotations).InternalNetworks)
+	changesOnlyRecord := !c.Updates() && (c.record.DeferredCopies != deferredCopiesOf(vm) || hasOtherNetworks)
 	c.Retag = len(c.tagMask()) > 0 || vm.Project != p.Project.Name || changesOnlyRecord
 
 	if c.needsRestart() {

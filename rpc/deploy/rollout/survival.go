@@ -3,6 +3,7 @@ package rollout
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -64,6 +65,7 @@ func (p *Plan) setSurvival(c *Change) {
 	p.chooseSurvival(c)
 	c.record.DeferredCopies = p.settleCopies(c)
 	p.notePreStartBesideCopies(c)
+	c.recordInternalNetworks()
 }
 
 // settleCopies lowers the copies of a VM for a live share, or raises them again. It returns the number that remains
@@ -249,7 +251,10 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 		byVM[forecast.Vm] = forecast
 	}
 
-	isLost := func(c *Change) bool { return byVM[c.Name].GetReason() != "" }
+	// The cluster would start a VM with an internal network elsewhere, where nothing reaches it.
+	isLost := func(c *Change) bool {
+		return byVM[c.Name].GetReason() != "" || (byVM[c.Name] != nil && len(c.record.InternalNetworks) > 0)
+	}
 
 	// A service is described by a VM that would be lost, or else by its first one.
 	var tied, predicates []string
@@ -268,8 +273,13 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 			tied = append(tied, g.Name)
 		case lost != nil:
 			add(lost.Name, "would not survive the loss of its host: "+p.explainLoss(lost, byVM[lost.Name]))
+		case first != nil && slices.ContainsFunc(first.Ties, isInterface):
+			add(g.Name, "may not survive the loss of its host: it would start on another one, whichever network that has")
 		case first != nil:
 			predicate := "survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
+			if needs := first.uncheckedNeeds(); len(needs) > 0 {
+				predicate += "; but Blixard can't check that other hosts have " + listNames(needs)
+			}
 			if name := p.lostDependency(g, isLost); name != "" {
 				predicate += "; but it needs " + name + ", and a start without that is 5 minutes late"
 			}
@@ -286,6 +296,35 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 	case len(tied) > 1:
 		p.Notes = append(p.Notes, listNames(tied)+" would not survive the loss of their hosts.")
 	}
+}
+
+// uncheckedNeeds returns what the start of a VM requires of a host, although no fact of the hosts shows it. The forecast has
+// asked the scheduler about all else.
+func (c *Change) uncheckedNeeds() (needs []string) {
+	if interfaces := vmspec.OwnInterfaces(c.Spec); len(interfaces) > 0 {
+		needs = append(needs, "the network of "+strings.Join(interfaces, ", "))
+	}
+
+	flake := c.Spec.GetFlake()
+	if flake != nil && flake.Config == nil {
+		return append(needs, "what its prebuilt runner needs")
+	}
+	if c.group.NeedsHugePages {
+		needs = append(needs, "enough huge pages")
+	}
+	for _, port := range flake.GetConfig().GetPorts() {
+		if address, err := netip.ParseAddr(port.Address); err == nil && !address.IsUnspecified() && !address.IsLoopback() {
+			addOnce(&needs, "the address %s", port.Address)
+		}
+	}
+
+	// These prevent copies, but not on_host_loss replace: USB devices, and files that the runner does not create.
+	for _, name := range flake.GetConfig().GetOtherStorage() {
+		if !slices.Contains(flake.Config.PciDevices, name) {
+			addOnce(&needs, "what the flake names as %s", name)
+		}
+	}
+	return needs
 }
 
 func (c *Change) isRefused() bool { return c.Outcome.GetRefusal() != nil }

@@ -25,6 +25,16 @@ func (p *Plan) setTies(ties []*blixardv1.HostTie) {
 		}
 	}
 
+	var internal []internalNetwork
+	for _, g := range p.Services() {
+		internal = append(internal, g.internalNetworks()...)
+	}
+	for _, c := range p.Changes() {
+		if c.group.Spec != nil && !c.Deletes() {
+			p.addInternalTies(c, internal)
+		}
+	}
+
 	addCopies := p.adviseCopies()
 	for _, c := range p.Changes() {
 		for _, tie := range c.Ties {

@@ -319,6 +319,8 @@ func (c *Cmd) addFlakeVM(cli *cmdclient.Client, src *source, flake *draft.Flake,
 		Update:          rollout.UpdateConfig{OnFailure: vm.FailureAction},
 		BuildInputs:     vm.BuildInputs,
 		WithoutPreStart: vm.WithoutPreStart,
+		NeedsHugePages:  vm.NeedsHugePages,
+		Taps:            vm.Taps,
 		TakeOver:        draft.ParseTakeOver(c.TakeOver, vm.Name),
 	})
 	return nil

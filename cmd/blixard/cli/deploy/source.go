@@ -277,7 +277,7 @@ func (d *deployment) resolve() error {
 
 	src.project.Skipped = d.skippedServices(src, names, existing)
 	d.up.applyTo(src.project)
-	return nil
+	return d.readHosts(existing)
 }
 
 // checkReservedNames keeps a source from posing as the ingress, which the hosts let into each network with a domain,
@@ -406,6 +406,8 @@ func (d *deployment) resolveFiles(existing map[string]*blixardv1.VM) error {
 	for _, service := range d.src.project.Services {
 		service.BuildInputs = evaluated[service.Name].GetBuildInputs()
 		service.WithoutPreStart = evaluated[service.Name].GetWithoutPreStart()
+		service.NeedsHugePages = evaluated[service.Name].GetNeedsHugePages()
+		service.Taps = evaluated[service.Name].GetTaps()
 	}
 	return nil
 }

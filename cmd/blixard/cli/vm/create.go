@@ -68,6 +68,12 @@ func (c *createCmd) createAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 		return err
 	}
 
+	for _, d := range drafts {
+		if err := d.DescribeHosts(cli); err != nil {
+			return err
+		}
+	}
+
 	prepare := func(name string) error { return c.prepare(cli, byName[name]) }
 	create := func(id, name string) (*blixardv1.VM, error) { return create(cli, id, byName[name], c.DryRun) }
 	if c.DryRun {

@@ -48,6 +48,8 @@ type mount struct {
 	MountPoint string `json:"mount_point"`
 	ReadOnly   bool   `json:"read_only"`
 	Obstacle   string `json:"obstacle"`
+	// Inner is set only in Config.Imported.
+	Inner []mount `json:"inner"`
 }
 
 type port struct {
@@ -137,11 +139,11 @@ func (c *Config) addImport(record *blixardv1.MicrovmConfig, imported *blixardv1.
 		sizeMiB++
 	}
 	record.DiskBytes = inBytes(record.DiskMiB() + sizeMiB)
-	record.Volumes = append(record.Volumes, &blixardv1.MicrovmVolume{
-		Image:     imported.Image,
-		SizeBytes: inBytes(sizeMiB),
-		Origin:    c.Imported[i].record(),
-	})
+	volume := &blixardv1.MicrovmVolume{Image: imported.Image, SizeBytes: inBytes(sizeMiB), Origin: c.Imported[i].record()}
+	for _, inner := range c.Imported[i].Inner {
+		volume.InnerShares = append(volume.InnerShares, inner.record())
+	}
+	record.Volumes = append(record.Volumes, volume)
 	return nil
 }
 
@@ -151,7 +153,7 @@ func CheckImport(config *blixardv1.MicrovmConfig, name string) error {
 	if config == nil {
 		return fmt.Errorf("%s can't become a volume, because the VM is a package that is a runner: name its NixOS configuration", source)
 	}
-	if isImported(config, source) {
+	if config.VolumeFrom(source) != nil {
 		return nil
 	}
 	if strings.HasPrefix(source+"/", "/nix/store/") {
@@ -163,6 +165,10 @@ func CheckImport(config *blixardv1.MicrovmConfig, name string) error {
 		if m.Source != source {
 			sources = append(sources, m.Source)
 			continue
+		}
+		if outer := config.OuterShare(source); outer != nil {
+			return fmt.Errorf("%s can't become a volume by itself, because it is inside of the share %s: "+
+				"import that share, and both become one disk", source, outer.Source)
 		}
 		if why := WhyNotImportable(m); why != "" {
 			return fmt.Errorf("%s can't become a volume, because %s", source, why)
@@ -184,7 +190,7 @@ func WhyNotImportable(m *blixardv1.MicrovmMount) string {
 	case blixardv1.ImportObstacle_IMPORT_OBSTACLE_READ_ONLY:
 		return "it is read-only, and a volume would not follow the host's changes"
 	case blixardv1.ImportObstacle_IMPORT_OBSTACLE_NESTED:
-		return "it contains another share or image of the VM, or is inside of one"
+		return "it is inside of another share of the VM, or contains an image, or a share that a bind mount can't replace"
 	case blixardv1.ImportObstacle_IMPORT_OBSTACLE_MOUNTED_TWICE:
 		return "the VM mounts it twice"
 	case blixardv1.ImportObstacle_IMPORT_OBSTACLE_MAPPED_OWNERS:
@@ -195,10 +201,6 @@ func WhyNotImportable(m *blixardv1.MicrovmMount) string {
 		return "it is not a raw image"
 	}
 	return "of a reason that this version of Blixard does not know"
-}
-
-func isImported(config *blixardv1.MicrovmConfig, source string) bool {
-	return slices.ContainsFunc(config.GetVolumes(), func(v *blixardv1.MicrovmVolume) bool { return v.GetOrigin().GetSource() == source })
 }
 
 func (m mount) record() *blixardv1.MicrovmMount {

@@ -24,7 +24,10 @@ func configsOf(t *testing.T, withImport bool, texts ...string) (configs []*nixfl
 		(import %s {
 			name = "a";
 			imports = if %t then [ { path = "/srv/a"; image = "a.img"; } ] else [ ];
-			configuration.config = { inherit microvm; };
+			configuration.config = {
+				inherit microvm;
+				fileSystems = builtins.listToAttrs (map (share: { name = share.mountPoint or "/"; value = { }; }) microvm.shares or [ ]);
+			};
 			configuration.extendModules = { modules }:
 				{ config.microvm = microvm // (if (builtins.head modules).blixard.imports == [ ] then { } else { shares = [ ]; }); };
 		}).config) [ { %s } ]`, nixflake.Quote(file), withImport, strings.Join(texts, " } { "))
@@ -105,6 +108,22 @@ func TestMountsHaveCleanSourcesAndObstacles(t *testing.T) {
 	})
 }
 
+func TestOuterShareCanBeImportedIfBindMountsCanReplaceTheInnerOnes(t *testing.T) {
+	with := func(inner string) string {
+		return `shares = [ ` + inner + ` { source = "/a"; mountPoint = "/var/a"; } ];`
+	}
+	checkRecords(t, map[string]string{
+		with(`{ source = "/a/b"; mountPoint = "/etc/ssh"; }`):                                           "/a",
+		with(`{ source = "/a/b"; mountPoint = "/b"; readOnly = true; }`):                                "/a",
+		with(`{ source = "/a/b"; mountPoint = "/var/a/b"; } { source = "/a/b/c"; mountPoint = "/c"; }`): "/a",
+		with(`{ source = "/a/b"; mountPoint = "/var"; }`):                                               "",
+		with(`{ source = "/a/b"; mountPoint = "/b"; securityModel = "mapped"; }`):                       "",
+		with(`{ source = "/a/b"; mountPoint = "/b"; } { source = "/a/b"; mountPoint = "/c"; }`):         "",
+		with(`{ source = "/a/b"; mountPoint = "/b"; }`) + `volumes = [ { image = "/a/disk.img"; } ];`:   "",
+		with(`{ source = "/a/b"; mountPoint = "/b"; } { source = "/other"; mountPoint = "/var/a/b"; }`): "",
+	}, func(c *blixardv1.MicrovmConfig) string { return c.OuterShare("/a/b").GetSource() })
+}
+
 func TestImportBecomesVolumeOrIsReported(t *testing.T) {
 	const share = `shares = [ { source = "/srv/a/"; mountPoint = "/var"; } ];`
 	configs := configsOf(t, true, share, "",
@@ -133,7 +152,7 @@ func TestImportBecomesVolumeOrIsReported(t *testing.T) {
 		wantError(t, nixflake.CheckImport(config, "/nix/store/"), "Nix store can't become a volume")
 	})
 	for want, config := range map[string]*nixflake.Config{
-		"inside of one": configs[2], "has a volume with that name": configs[3], "a package that is a runner": nil,
+		"inside of another share": configs[2], "has a volume with that name": configs[3], "a package that is a runner": nil,
 	} {
 		t.Run(want, func(t *testing.T) {
 			_, err := config.Record(imports)

@@ -125,6 +125,33 @@ let
         "sshd keeps the key in /etc" = ! hasOurKey config;
       };
 
+    # One disk replaces five shares.
+    nested.imports = [ { path = "/tank/feed"; image = "feed.img"; } ];
+    nested.module = {
+      services.openssh.enable = true;
+      microvm.shares = [
+        storeShare
+        { tag = "keys"; source = "/tank/feed/keys/"; mountPoint = "/etc/ssh"; proto = "virtiofs"; }
+        { tag = "keep"; source = "/tank/feed"; mountPoint = "/keep"; proto = "virtiofs"; }
+        { tag = "log"; source = "/tank/feed/log"; mountPoint = "/var/log"; }
+        { tag = "site"; source = "/tank/feed/site"; mountPoint = "/keep/site"; readOnly = true; }
+        { tag = "old"; source = "/tank/feed/log/old"; mountPoint = "/old"; }
+      ];
+    };
+    nested.facts = config: _:
+      let
+        fs = config.fileSystems;
+        has = option: path: lib.elem option fs.${path}.options;
+        binds = { "/etc/ssh" = "/keep/keys"; "/var/log" = "/keep/log"; "/keep/site" = "/keep/site"; "/old" = "/keep/log/old"; };
+      in
+      {
+        "only the store is still a share" = lib.length config.microvm.shares == 1 && fs."/keep".fsType == "ext4";
+        "each inner share is a bind mount" = lib.all (path: fs.${path}.device == binds.${path} && has "bind" path && fs.${path}.depends == [ "/keep" ]) (lib.attrNames binds);
+        "the initrd mounts the disk for /var/log" = has "x-initrd.mount" "/keep" && has "x-initrd.mount" "/var/log" && ! has "x-initrd.mount" "/old";
+        "a read-only share stays so" = has "ro" "/keep/site" && ! has "ro" "/etc/ssh" && ! has "ro" "/keep";
+        "sshd keeps the key in /etc/ssh" = ! hasOurKey config;
+      };
+
     named-interface.module = { microvm.interfaces = [ tap ]; networking.firewall.interfaces.enp0s7.allowedTCPPorts = [ 80 ]; };
     named-interface.facts = config: _: {
       "the interface keeps its name" = lib.hasInfix "Name=enp0s7" config.systemd.network.units."98-blixard-interface-name.link".text or "";

@@ -374,6 +374,8 @@ type Done struct {
 	Remedy *advice.Remedy
 	// Missing lists, for a failed Start, the uids of the own volumes with one copy that have vanished or shrunk.
 	Missing []string
+	// AwaitsMount is set if Missing has a share or an image that is not in the file system in which the VM has used it.
+	AwaitsMount bool
 	// Runner is the result of a successful Build of a NixOS VM or flake.
 	Runner *logv1.Runner
 	// Sockets is the result of a Probe with Inspect.

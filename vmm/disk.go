@@ -14,6 +14,21 @@ import (
 type diskState struct {
 	missing     []string // Done.Missing of the newest start
 	fullVolumes []string // see FullVolumes
+	// awaitsMount is set if the newest start has lacked a file system. No guest has run, so the restart policy does not apply.
+	awaitsMount bool
+}
+
+// mountRetry limits the backoff of a VM that waits for a file system, because no event announces the mount.
+const mountRetry = 15 * second
+
+// awaitMount repeats a start that has just failed, until its file system is there. A one-off must not begin unattended,
+// long after its command has reported the failure.
+func (u *Unit) awaitMount(now int64) {
+	if u.Want.GetSpec().GetOneOff() {
+		return
+	}
+	u.disks.awaitsMount = true
+	u.retryAt = min(u.retryAt, now+mountRetry)
 }
 
 // ObserveVolumes reports whether the volumes that the newest start has missed are back. That ends the backoff, so the

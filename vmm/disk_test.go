@@ -46,6 +46,29 @@ func TestBackoffEndsWhenAllMissingVolumesAreBack(t *testing.T) {
 	r.wantFailures(0)
 }
 
+func TestStartWithoutItsMountIsRepeatedInSpiteOfThePolicy(t *testing.T) {
+	r := builtRig(t)
+	r.Want.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	refusal := Done{Err: "not mounted", Missing: []string{"/tank/db"}, AwaitsMount: true}
+	for range 10 {
+		r.finishWith(Start, refusal)
+		r.wantActions()
+		r.now += mountRetry
+		wantEqual(t, r.wantActions(Start).Restarts, 0)
+	}
+
+	r.finishWith(Start, Done{Err: "another cause"})
+	r.wantNoMoreActions()
+}
+
+func TestOneOffDoesNotWaitForAMount(t *testing.T) {
+	r := builtRig(t)
+	r.Want.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	r.Want.Spec.OneOff = true
+	r.finishWith(Start, Done{Err: "not mounted", Missing: []string{"/tank/db"}, AwaitsMount: true})
+	r.wantNoMoreActions()
+}
+
 func TestStartOpensOnlyTheOwnVolumesOfItsSpec(t *testing.T) {
 	r := newRig(t)
 	r.Want.Spec.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Disks: []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}}}

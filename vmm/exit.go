@@ -173,7 +173,7 @@ func blamelessRetryAt(now int64, exit *Exit, readyAt int64) int64 {
 // mayRestart reports whether the VM may start again after its newest exit. If the restart policy
 // forbids that, mayRestart sets the final status.
 func (u *Unit) mayRestart() bool {
-	if !u.hasExited() {
+	if !u.hasExited() || u.disks.awaitsMount {
 		return true
 	}
 	if u.wasInterrupted() {

@@ -43,7 +43,7 @@ func (u *Unit) countStart(assignment *logv1.Assignment) (isFirst bool) {
 	}
 
 	followsFailure := u.lastExit != nil && !u.exitRequested && !u.lastExit.isBlameless()
-	if followsFailure && u.lastExit.Reason != vocab.Displaced {
+	if followsFailure && u.lastExit.Reason != vocab.Displaced && !u.disks.awaitsMount {
 		u.restarts++
 	}
 	return false

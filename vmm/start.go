@@ -157,6 +157,7 @@ func (u *Unit) issueStart(c Context, assignment *logv1.Assignment) *Action {
 func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) *Action {
 	u.attempt++
 	u.startCancelledAt = 0
+	u.disks.awaitsMount = false
 	u.incarnation = assignment.Incarnation.GetIndex()
 	u.runGeneration = assignment.RunGeneration
 	u.specGeneration = assignment.SpecGeneration
@@ -195,6 +196,9 @@ func (u *Unit) finishStart(now int64, d Done) {
 		u.lastExit.Reason = vocab.DiskMissing
 	}
 	u.recordFailedAttempt(now)
+	if d.AwaitsMount {
+		u.awaitMount(now)
+	}
 }
 
 // planCancelStart cancels the pending Start of a fallback spec, if the VM must not run any more. The

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"iter"
 	"path"
 	"slices"
@@ -196,12 +197,18 @@ func newlyUsedPaths(vm, old *logv1.VM) (paths []string) {
 
 	before := bootspec.DataUses(old.GetSpec(), old.GetRunner())
 	for _, use := range bootspec.DataUses(vm.Spec, vm.Runner) {
-		wasUsed := bootspec.HasPath(before, use.Path) || slices.Contains(old.GetImporting(), use.Path)
+		wasUsed := bootspec.HasPath(before, use.Path) || isImporting(old, use.Path)
 		if !wasUsed && !slices.Contains(paths, use.Path) {
 			paths = append(paths, use.Path)
 		}
 	}
 	return paths
+}
+
+// isImporting reports whether a VM, which may be nil, is importing a path, also as the inner share of another.
+func isImporting(vm *logv1.VM, used string) bool {
+	volume := vm.GetSpec().GetFlake().GetConfig().VolumeFrom(used)
+	return slices.Contains(vm.GetImporting(), cmp.Or(volume.GetOrigin().GetSource(), used))
 }
 
 // ownOriginal returns the original of a completed import of a VM, which may be nil, that overlaps a path; or "".

@@ -47,6 +47,11 @@ func storesOf(spec *blixardv1.VMSpec) (stores []store) {
 	}
 	for _, volume := range bootspec.Imports(spec) {
 		stores = append(stores, store{name: volume.Image, mountPoint: volume.Origin.MountPoint, imported: volume})
+
+		// The guest still finds these data by the source of their share.
+		for _, inner := range volume.InnerShares {
+			addPath(bootspec.PathUse{Path: inner.Source, ReadOnly: inner.ReadOnly}, inner.MountPoint)
+		}
 	}
 
 	for _, share := range spec.NixosShares() {

@@ -231,6 +231,9 @@ func checkConfigMounts(field string, mounts []*blixardv1.MicrovmMount) *logv1.Er
 
 func checkConfigOrigins(field string, volumes []*blixardv1.MicrovmVolume) *logv1.Error {
 	for i, volume := range volumes {
+		if err := checkInnerShares(fmt.Sprintf("%s[%d].inner_shares", field, i), volume); err != nil {
+			return err
+		}
 		if volume.GetOrigin() == nil {
 			continue
 		}

@@ -64,6 +64,16 @@ func checkImportedVolumes(flake *blixardv1.Flake) *logv1.Error {
 	return nil
 }
 
+// checkInnerShares requires that the inner shares of a volume are inside of its origin.
+func checkInnerShares(field string, volume *blixardv1.MicrovmVolume) *logv1.Error {
+	for i, source := range bootspec.InnerSources(volume) {
+		if volume.Origin == nil || !strings.HasPrefix(source, volume.Origin.Source+"/") {
+			return text.Invalid(fmt.Sprintf("%s[%d].source", field, i), text.PathInvalid, source)
+		}
+	}
+	return checkConfigMounts(field, volume.GetInnerShares())
+}
+
 // IsImportPath reports whether a path is clean, and either absolute or below the VM's directory.
 func IsImportPath(p string) bool {
 	isClean := len(p) <= maxHostPath && path.Clean(p) == p && consistsOf(p, nonControlRune)

@@ -45,6 +45,9 @@ func Ties(spec *blixardv1.VMSpec, built []string, isShared func(path string) boo
 	// What only prevents copies is no tie for a VM that starts elsewhere without them.
 	needsCopies := NeedsCopies(spec)
 	for _, use := range bootspec.PathUses(spec, built) {
+		if isPartOfOuterShare(spec, use.Path) {
+			continue
+		}
 		tie := tieOfPath(use)
 		preventsCopies := KindOfTie(tie) == TieHostImage && needsCopies && len(OwnDisks(spec)) > 0
 		if use.Kind == bootspec.LivePath || preventsCopies || !isShared(use.Path) {
@@ -64,6 +67,11 @@ func Ties(spec *blixardv1.VMSpec, built []string, isShared func(path string) boo
 // NeedsCopies reports whether a VM can start on another host only with a copy of its data.
 func NeedsCopies(spec *blixardv1.VMSpec) bool {
 	return KeepsData(spec) && spec.GetOnHostLoss() != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+}
+
+// isPartOfOuterShare reports whether a share is no tie of its own, because each remedy for the share around it covers both.
+func isPartOfOuterShare(spec *blixardv1.VMSpec, source string) bool {
+	return spec.GetFlake().GetConfig().OuterShare(source) != nil
 }
 
 func tieOfPath(use bootspec.PathUse) *blixardv1.HostTie {
@@ -120,7 +128,7 @@ func deviceTies(spec *blixardv1.VMSpec) (ties []*blixardv1.HostTie) {
 func directoryTies(spec *blixardv1.VMSpec) (ties []*blixardv1.HostTie) {
 	config := spec.GetFlake().GetConfig()
 	for _, mount := range config.GetMounts() {
-		if !path.IsAbs(mount.GetSource()) {
+		if !path.IsAbs(mount.GetSource()) && !isPartOfOuterShare(spec, mount.GetSource()) {
 			tie := NewTie(TieDirectory, mount.GetSource())
 			tie.Importable = bootspec.IsImportable(mount)
 			ties = append(ties, tie)

@@ -1,5 +1,5 @@
 # Returns a nixflake.Config. The argument is config.microvm, which lacks some options if microvm.nix is old.
-{ microvm, imported }:
+{ microvm, mountPoints, imported }:
 let
   inherit (builtins) any attrValues concatMap elem filter foldl' isString match;
   inherit (import ./mounts.nix) clean isAbsolute isInStore isOnHost mountsOf;
@@ -8,7 +8,7 @@ let
   inherit (microvm) hypervisor;
   interfaces = microvm.interfaces or [ ];
   devices = microvm.devices or [ ];
-  mounts = mountsOf microvm;
+  mounts = mountsOf microvm mountPoints;
   # A credential that is not a string is a path, which Nix copies to the store.
   credentials = filter isString (attrValues microvm.credentialFiles or { });
 

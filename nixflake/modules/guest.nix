@@ -4,7 +4,7 @@
 { name, configuration, imports ? [ ], secrets ? [ ] }:
 let
   inherit (builtins) any concatMap concatStringsSep elem filter;
-  inherit (import ./mounts.nix) clean mountsOf;
+  inherit (import ./mounts.nix) clean isInside mountsOf pathThrough;
 
   additions = [
     ./core/agent.nix
@@ -22,12 +22,14 @@ let
 
   # An import that is not possible is left out, and Config.Record reports it.
   original = configuration.config;
+  mountPoints = builtins.attrNames original.fileSystems or { };
+  mounts = mountsOf original.microvm mountPoints;
   resolve = { path, image, ... }:
     let
       isTaken = any (v: clean v.image == image) original.microvm.volumes or [ ];
       isImportable = mount: mount.source == clean path && mount.obstacle == "" && ! isTaken;
     in
-    map (mount: mount // { inherit image; }) (filter isImportable (mountsOf original.microvm));
+    map (mount: mount // { inherit image; inner = filter (isInside mount) mounts; }) (filter isImportable mounts);
   imported = concatMap resolve imports;
 
   importsModule.blixard.imports = map
@@ -37,6 +39,9 @@ let
       mountPoint = mount.mount_point;
       isShare = mount.kind != "image";
       fileSystems = original.fileSystems or { };
+      inner = map
+        (share: { path = share.spelling; mountPoint = share.mount_point; readOnly = share.read_only; device = pathThrough mount share; })
+        mount.inner;
     })
     imported;
 
@@ -60,7 +65,7 @@ let
 in
 {
   runner = unlessRefused microvm.declaredRunner;
-  config = unlessRefused (import ./config.nix { inherit microvm imported; } // {
+  config = unlessRefused (import ./config.nix { inherit microvm mountPoints imported; } // {
     activation = import ./activation.nix extended;
     # The value of the option also has Blixard's lines, which its definitions lack.
     without_pre_start = builtins.all (text: builtins.match "[[:space:]]*" text != null)

@@ -1,6 +1,6 @@
 # Classifies the shares and volumes of a guest. The argument of mountsOf is config.microvm.
 let
-  inherit (builtins) any concatStringsSep elem filter foldl' genList elemAt isString length match split storeDir stringLength substring;
+  inherit (builtins) all any concatStringsSep elem filter foldl' genList elemAt isString length match partition split storeDir stringLength substring;
 in
 rec {
   isAbsolute = path: substring 0 1 path == "/";
@@ -23,8 +23,18 @@ rec {
   isInStore = path: isWithin storeDir (clean path);
   isOnHost = path: isAbsolute path && ! isInStore path;
 
-  # Returns the fields of each MicrovmMount, and as `spelling` its source as the flake has written it.
-  mountsOf = microvm:
+  # Reports whether the source of a mount is below that of another.
+  isInside = outer: inner: inner.source != outer.source && isWithin outer.source inner.source;
+
+  # Returns where the guest sees the directory of an inner share, below the mount point of the outer one.
+  pathThrough = outer: inner: clean "${outer.mount_point}/${substring (stringLength outer.source) (-1) inner.source}";
+
+  # Returns the fields of each MicrovmMount, and as `spelling` its source as the flake has written it. mountPoints has
+  # those of all file systems of the guest.
+  #
+  # A share inside of another has the obstacle "nested". The outer one has no obstacle only if each inner one can become a
+  # bind mount of its volume. Inner shares come last, so that a message about the first share names one that can be imported.
+  mountsOf = microvm: mountPoints:
     let
       shares = microvm.shares or [ ];
       volumes = microvm.volumes or [ ];
@@ -48,9 +58,29 @@ rec {
             if entry.readOnly or false then "read-only"
             else if isWithin "/dev" source then "device"
             else if length sources - length others > 1 then "mounted-twice"
-            else if any (other: isWithin source other || isWithin other source) others then "nested"
+            else if any (other: isWithin other source) others then "nested"
+            else if ! canHold { inherit source kind; mount_point = toString (entry.mountPoint or null); } then "nested"
             else ownObstacle;
         };
+
+      canHold = outer:
+        let
+          inner = filter (isInside outer) (map ofShare bindableShares);
+          isUnique = share: length (filter (source: source == share.source) sources) == 1;
+          top = clean outer.mount_point;
+
+          # A mount below the outer one hides the directory of a share, unless it shows the same files with the same rights.
+          showsSame = share: point: any
+            (other: clean other.mount_point == point && point == pathThrough outer other && (! other.read_only || share.read_only))
+            inner;
+          hides = share: point: point != top && isWithin top point && isWithin point (pathThrough outer share) && ! showsSame share point;
+          canBind = share: isUnique share && ! isWithin (clean share.mount_point) top && ! any (hides share) (map clean mountPoints);
+
+          contained = filter (source: isInside outer { inherit source; }) sources;
+        in
+        contained == [ ] || (outer.kind != "image" && ! elem outer.source [ "." "/" ] && length inner == length contained && all canBind inner);
+      bindableShares = filter (share: ! isInStore share.source && ! mapsOwners share) shares;
+
       ofShare = share: mount {
         spelling = share.source;
         kind = share.proto or "9p";
@@ -63,6 +93,8 @@ rec {
         entry = volume;
         ownObstacle = if volume.imageType or "raw" != "raw" then "not-raw" else "";
       };
+      dataShares = map ofShare (filter (s: ! isInStore s.source) shares);
+      byDepth = partition (share: any (outer: outer.obstacle == "" && isInside outer share) dataShares) dataShares;
     in
-    map ofVolume (filter (v: isOnHost v.image) volumes) ++ map ofShare (filter (s: ! isInStore s.source) shares);
+    map ofVolume (filter (v: isOnHost v.image) volumes) ++ byDepth.wrong ++ byDepth.right;
 }

@@ -27,6 +27,7 @@ const (
 	EndUse            RemedyName = "RemedyEndUse"
 	EnlargeImport     RemedyName = "RemedyEnlargeImport"
 	EnlargeVolume     RemedyName = "RemedyEnlargeVolume"
+	MountOrAccept     RemedyName = "RemedyMountOrAccept"
 	MountOriginal     RemedyName = "RemedyMountOriginal"
 	MountPath         RemedyName = "RemedyMountPath"
 	MountSharedPath   RemedyName = "RemedyMountSharedPath"
@@ -48,6 +49,7 @@ var sentences = map[RemedyName]string{
 	EndUse:            "end that use",
 	EnlargeImport:     "run 'blixard vm unshare %[1]s %[2]s --size %[3]s'",
 	EnlargeVolume:     "create a larger one",
+	MountOrAccept:     "mount it; if the path has the right data now, run 'blixard vm accept-share %[1]s %[2]s'",
 	MountOriginal:     "mount its file system; if it is meant to be empty, put any file into it",
 	MountPath:         "mount or restore it",
 	MountSharedPath:   "mount it; if it is one file system on all hosts, run 'touch %[1]s'; if each host has its own, make the share read-only",

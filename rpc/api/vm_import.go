@@ -15,6 +15,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -51,6 +52,9 @@ func (s vmService) findOriginal(ctx context.Context, req *blixardv1.InspectImpor
 		return nil, nil, apierr.From(text.FailedPrecondition("", text.ImportWithoutHost, vm.Name, req.Path))
 	}
 
+	if hostapi.WhyNoShares(host) == "" { // an older host would reject the field
+		request.Vm = vm.Name
+	}
 	request.VmUid = vm.Uid
 	request.TakeOver = vm.TakeOver
 	request.DirectoryUid = view.Volume(vmspec.OwnVolumeName(vm, vmspec.Directory)).GetUid()

@@ -24,7 +24,7 @@ var notExports = []string{
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.
 	"PlanVMs", "PlanRecovery", "EvaluateFlake", "FindMissingPaths", "InspectImport", "GetRestore", "ListTokens", "ListUsers", "ProfileNode", "VerifyRevocations",
-	"MeasureShares",
+	"MeasureShares", "AcceptShare",
 }
 
 // ExportOf returns the audit event for the answer to a request, or nil if that answer is not an export.

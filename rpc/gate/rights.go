@@ -56,7 +56,7 @@ var methodRights = invertRights(map[access.Right][]string{
 	},
 	access.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
-	access.ReachHost: {"BuildVM", "InspectImport", "EvaluateFlake", "FindMissingPaths", "UploadClosure"},
+	access.ReachHost: {"BuildVM", "InspectImport", "AcceptShare", "EvaluateFlake", "FindMissingPaths", "UploadClosure"},
 	access.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster",
 		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks", "PlanRecovery", "RecoverCluster",

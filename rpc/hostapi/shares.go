@@ -18,11 +18,12 @@ type Shares interface {
 	// StageShare fills a new directory beside a share from the archive that next returns, or leaves nothing.
 	StageShare(ctx context.Context, staged *hostv1.StagedShare, next func() (*logv1.VolumeData, error)) (leftOut []string, _ error)
 	FinishShare(req *hostv1.FinishShareRequest) error
+	AcceptShare(req *hostv1.AcceptShareRequest) error
 }
 
 // ShareOf returns a share of a VM for a call to its host. The VM may be nil.
 func ShareOf(vm *logv1.VM, share bootspec.PathUse) *hostv1.HostShare {
-	out := &hostv1.HostShare{Path: share.Path, User: share.User, Runner: vm.GetRunner().GetStorePath()}
+	out := &hostv1.HostShare{Vm: vm.GetName(), Path: share.Path, User: share.User, Runner: vm.GetRunner().GetStorePath()}
 	for _, use := range bootspec.DataUses(vm.GetSpec(), vm.GetRunner()) {
 		isInner := use.Path != share.Path && bootspec.Within(use.Path, []string{share.Path})
 		if isInner && !use.ReadOnly && !vmspec.IsExcludedFromBackups(vm.GetSpec(), use) {
@@ -82,5 +83,18 @@ func (c *Client) FinishShare(ctx context.Context, host *logv1.Node, req *hostv1.
 		return c.local.Shares.FinishShare(req)
 	}
 	_, err := c.service(host.Address, noObject).FinishShare(ctx, req)
+	return callError(host, err)
+}
+
+func (s service) AcceptShare(_ context.Context, req *hostv1.AcceptShareRequest) (*hostv1.AcceptShareResponse, error) {
+	return &hostv1.AcceptShareResponse{}, refusal(s.host.Shares.AcceptShare(req))
+}
+
+// AcceptShare makes the present file system of a path the one that a VM expects.
+func (c *Client) AcceptShare(ctx context.Context, host *logv1.Node, req *hostv1.AcceptShareRequest) error {
+	if c.isSelf(host) {
+		return c.local.Shares.AcceptShare(req)
+	}
+	_, err := c.service(host.Address, noObject).AcceptShare(ctx, req)
 	return callError(host, err)
 }

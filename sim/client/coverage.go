@@ -49,6 +49,7 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.PortConflict.socket_inode":      "it is in no log: router.Client replaces it by the program before the report",
 	"blixard.log.v1.SetAddressOp.machine_addresses": "only a server that is not a host has them, and each simulated server is one",
 	"blixard.v1.MicrovmVolume.origin":               "importers set it, because it must agree with the imports and the VM's shares",
+	"blixard.v1.MicrovmVolume.inner_shares":         "as MicrovmVolume.origin",
 	"blixard.log.v1.CreateVMOp.reuse_originals":     "importers set it, because it must name a share of the VM",
 	"blixard.log.v1.UpdateVMOp.reuse_originals":     "as CreateVMOp.reuse_originals",
 	"blixard.log.v1.RollbackVMOp.reuse_originals":   "as CreateVMOp.reuse_originals",

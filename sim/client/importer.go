@@ -20,6 +20,15 @@ import (
 // importerPaths has the shares of each VM.
 var importerPaths = [][]string{{"/srv/own/a", "/srv/own/b"}, {"/srv/own/b"}, {"/srv/own/c", "/srv/own/d"}}
 
+// innerSharesOf returns the shares inside of another, which an import of that one includes.
+func innerSharesOf(source string) []*blixardv1.MicrovmMount {
+	if source != "/srv/own/d" {
+		return nil
+	}
+	const nested = blixardv1.ImportObstacle_IMPORT_OBSTACLE_NESTED
+	return []*blixardv1.MicrovmMount{{Source: source + "/keys", Kind: blixardv1.MountKind_MOUNT_KIND_9P, MountPoint: "/keys", Obstacle: nested}}
+}
+
 // FlakeWithImports returns a version of a flake with some shares, of which disks have replaced the imported ones. Each
 // element of imports needs only its path and its image.
 func FlakeWithImports(version int, shares []string, imports ...*blixardv1.ImportedPath) *blixardv1.VMSpec {
@@ -34,12 +43,13 @@ func FlakeWithImports(version int, shares []string, imports ...*blixardv1.Import
 
 		i := slices.IndexFunc(imports, func(imported *blixardv1.ImportedPath) bool { return imported.Path == source })
 		if i < 0 {
-			config.Mounts = append(config.Mounts, mount)
+			config.Mounts = append(append(config.Mounts, mount), innerSharesOf(source)...)
 			continue
 		}
 		name += "/" + imports[i].Image
 		sized = append(sized, &blixardv1.ImportedPath{Path: source, Image: imports[i].Image, SizeBytes: size})
-		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: imports[i].Image, SizeBytes: size, Origin: mount})
+		volume := &blixardv1.MicrovmVolume{Image: imports[i].Image, SizeBytes: size, Origin: mount, InnerShares: innerSharesOf(source)}
+		config.Volumes = append(config.Volumes, volume)
 		config.DiskBytes += size
 	}
 
@@ -58,7 +68,7 @@ func (c *client) drawImporterOp() proto.Message {
 	shares := importerPaths[number]
 	var reused []string
 	if r.IntN(3) == 0 {
-		reused = shares
+		reused = bootspec.MountSources(FlakeWithImports(0, shares).GetFlake().Config)
 	}
 
 	vm := c.w.Newest.VMs[name]

@@ -45,6 +45,7 @@ type Daemon struct {
 	image          *logv1.SnapshotImage     // for the answer to a Snapshot
 	network        *logv1.HostNetwork       // the last report
 	missing        []string                 // for the answer to a Start
+	awaitsMount    bool                     // as missing, for Done.AwaitsMount
 	roots          rootKeeper
 	waiting        map[uint64]*openRequest // by Request.ID
 	conns          map[uint64]*shimRequest // the adapter's open requests to shims

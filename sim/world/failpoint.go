@@ -44,7 +44,7 @@ var FailpointNames = slices.Concat([]string{
 	"BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost",
 	"VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull",
 	"SnapshotFails", "RestoreFails", "LoadFails",
-	"SharedPathWithdrawn", "SharedPathUnmounted",
+	"SharedPathWithdrawn", "SharedPathUnmounted", "ShareUnmounted",
 	"Greedy", "ShareFails", "ShareLost", "TemplateDeleted", "TemplateStale", "TemplateCrash",
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeShrinks", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
 	"RecordFails", "RecordLost", "RunDirLost",

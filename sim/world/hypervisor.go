@@ -398,6 +398,14 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(uid, a.ID, "nothing here can share such a folder")
 		return
 	}
+	if path := m.findUnmountedShare(a.Assignment); path != "" {
+		d.missing = []string{path}
+		d.awaitsMount = true
+		d.finishAction(uid, a.ID, "the file system of "+path+" may not be mounted")
+		d.missing = nil
+		d.awaitsMount = false
+		return
+	}
 	if err := m.providePaths(a.Assignment); err != "" {
 		d.finishAction(uid, a.ID, err)
 		return

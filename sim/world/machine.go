@@ -72,6 +72,7 @@ type Machine struct {
 	directories         []string // that VMs share, outside of the shared paths
 	withdrawsSharedPath bool     // see drawSharedPaths
 	unmountedUntil      int64    // see unmountSharedPaths
+	sharesMountedAt     int64    // see findUnmountedShare
 
 	softwareOf int // the index of the machine whose software was cloned, or 0
 

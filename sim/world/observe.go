@@ -24,11 +24,12 @@ func (d *Daemon) sendObservation(o core.Observed) {
 // because no later report shows the end of its pause.
 func (d *Daemon) reportDone(a vmm.Action, err string) {
 	done := vmm.Done{
-		Action:  a.ID,
-		UID:     a.Instance.UID,
-		Err:     err,
-		Image:   d.image,
-		Missing: d.missing,
+		Action:      a.ID,
+		UID:         a.Instance.UID,
+		Err:         err,
+		Image:       d.image,
+		Missing:     d.missing,
+		AwaitsMount: d.awaitsMount,
 	}
 	observed := core.Observed{Done: []vmm.Done{done}}
 

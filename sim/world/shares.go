@@ -23,6 +23,7 @@ import (
 //
 // A daemon may start without the declaration of /srv/1 (SharedPathWithdrawn), and a shared path may not be mounted at the
 // start of a VM, and for some seconds after it (SharedPathUnmounted). A machine has its other directories only once a start or an operator has created them.
+// Their file system may be mounted some seconds after a start has needed it (ShareUnmounted).
 //
 // In worlds with shares, machines differ:
 //   - n2, n5, ... have no virtiofsd.
@@ -82,6 +83,22 @@ func (m *Machine) unmountedPaths() []string {
 		return m.SharedPaths()
 	}
 	return nil
+}
+
+// findUnmountedShare returns a share of a start whose file system is not mounted now, or "".
+func (m *Machine) findUnmountedShare(assignment *logv1.Assignment) string {
+	for _, use := range bootspec.PathUses(assignment.Spec, nil) {
+		if bootspec.Within(use.Path, m.SharedPaths()) || !slices.Contains(m.directories, use.Path) {
+			continue
+		}
+		if outage, ok := m.w.DrawFailpoint("ShareUnmounted", m.Place(), m.w.Rates.ShareFails, 0, 8*time.Second); ok {
+			m.sharesMountedAt = m.w.Now + int64(outage)
+		}
+		if m.w.Now < m.sharesMountedAt {
+			return use.Path
+		}
+	}
+	return ""
 }
 
 // providePaths creates the missing shares of a start, or returns why the start is refused.

@@ -40,9 +40,9 @@
           if builtins.isFunction (head modules) then guest { inherit microvm; }
           else guest (arguments // { microvm = foldl' applyImport microvm (head modules).blixard.imports or [ ]; });
       };
-      applyImport = microvm: { path, image, mountPoint, isShare, ... }: microvm // (
+      applyImport = microvm: { path, image, mountPoint, isShare, inner ? [ ], ... }: microvm // (
         if isShare then {
-          shares = filter (s: s.source != path) microvm.shares;
+          shares = filter (s: ! builtins.elem s.source ([ path ] ++ map (share: share.path) inner)) microvm.shares;
           volumes = microvm.volumes or [ ] ++ [ { inherit image mountPoint; size = 0; autoCreate = false; } ];
         }
         else { volumes = map (v: if v.image == path then v // { inherit image; autoCreate = false; } else v) microvm.volumes; }

@@ -28,14 +28,27 @@ func DeclaredImages(spec *blixardv1.VMSpec) (images []string) {
 	return images
 }
 
-// OriginOf returns the share or the image that a disk of a spec has replaced, or nil.
-func OriginOf(spec *blixardv1.VMSpec, disk string) *blixardv1.MicrovmMount {
+// ImportOf returns the element of Imports for a disk, or nil.
+func ImportOf(spec *blixardv1.VMSpec, disk string) *blixardv1.MicrovmVolume {
 	for _, volume := range Imports(spec) {
 		if volume.Image == disk {
-			return volume.Origin
+			return volume
 		}
 	}
 	return nil
+}
+
+// OriginOf returns the share or the image that a disk of a spec has replaced, or nil.
+func OriginOf(spec *blixardv1.VMSpec, disk string) *blixardv1.MicrovmMount {
+	return ImportOf(spec, disk).GetOrigin()
+}
+
+// InnerSources returns the sources of the shares inside of the origin of a volume, which may be nil.
+func InnerSources(volume *blixardv1.MicrovmVolume) (sources []string) {
+	for _, inner := range volume.GetInnerShares() {
+		sources = append(sources, inner.GetSource())
+	}
+	return sources
 }
 
 // DataUses returns the shares and images that a VM uses in place. Unlike PathUses, it has no credentials, and also the

@@ -48,10 +48,16 @@ func (h *Host) findShare(wanted *hostv1.HostShare, links linkPolicy) (share.Shar
 			return share.Share{}, fmt.Errorf("the user %.20q is not a number", wanted.User)
 		}
 		owner, err := h.ShareGrants().Owner(&blixardv1.Share{Source: path, User: wanted.User})
-		return share.Share{Path: path, Owner: owner, Writer: owner}, err
+		if err != nil {
+			return share.Share{}, err
+		}
+		return share.Share{Path: path, Owner: owner, Writer: owner}, h.checkShareLocations(wanted)
 	}
 
 	resolved, err := h.resolveShare(path, links)
+	if err == nil {
+		err = h.checkShareLocations(wanted)
+	}
 	if err == nil && links == followLinks {
 		err = checkContains(resolved, wanted.InnerPaths)
 	}
@@ -67,6 +73,16 @@ func (h *Host) findShare(wanted *hostv1.HostShare, links linkPolicy) (share.Shar
 		}
 	}
 	return found, err
+}
+
+// checkShareLocations keeps a backup from saving a bare mount point, and a restore from filling one.
+func (h *Host) checkShareLocations(wanted *hostv1.HostShare) error {
+	for _, path := range append([]string{wanted.Path}, wanted.InnerPaths...) {
+		if _, err := h.checkLocation(wanted.Vm, path); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkContains returns an error if a link leads from a directory to the data of an inner share. An archive has only the link.

@@ -58,6 +58,9 @@ func (m *missingDisks) orNil() error {
 
 // claimDisks checks the disks and host paths of a start, before its record replaces the previous one.
 func (v *vm) claimDisks(action vmm.Action, rec *record) error {
+	if err := v.h.checkLocations(action.Assignment); err != nil {
+		return err
+	}
 	if action.Restore == nil { // a snapshot provides all disks
 		if err := v.h.checkOwnDisksExist(action.Assignment); err != nil {
 			return err

@@ -54,6 +54,8 @@ type Host struct {
 	toolsMu    sync.Mutex // serializes findTools
 	firstTests sync.Once  // see testedTools
 
+	locationsMu sync.Mutex // serializes storeLocation
+
 	factsMu          sync.Mutex
 	facts            *logv1.HostFacts
 	network          *logv1.HostNetwork
@@ -227,7 +229,7 @@ func (h *Host) recoverFiles() error {
 	}
 
 	// A killed daemon may have left lists and notes without a sync, which this one would not write again.
-	for _, dir := range []string{h.paths.seenPathsDir(), h.paths.originalsDir()} {
+	for _, dir := range []string{h.paths.seenPathsDir(), h.paths.originalsDir(), h.paths.locationsDir()} {
 		if err := durable.SyncDir(dir); !errors.Is(err, fs.ErrNotExist) {
 			h.warnIfError("failed to sync a directory of the host", err)
 		}

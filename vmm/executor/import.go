@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/blixard/blixard/proto/advice"
@@ -27,6 +28,10 @@ import (
 func (h *Host) InspectImport(ctx context.Context, req *hostv1.InspectImportRequest, progress func(original.Survey)) (original.Survey, error) {
 	path, err := h.resolveOriginal(req.Path, req.TakeOver, req.DirectoryUid)
 	if err != nil {
+		return original.Survey{}, err
+	}
+
+	if err := h.checkOriginalIsMounted(req.Vm, req.Path, req.TakeOver); err != nil {
 		return original.Survey{}, err
 	}
 
@@ -71,6 +76,40 @@ func (h *Host) resolveOriginal(path, takeOver, directoryUID string) (string, err
 		return "", allowed.Refusal("the path to import", path)
 	}
 	return "", advice.MountPath.For(err)
+}
+
+// checkOriginalIsMounted refuses to turn a bare mount point into an empty disk. The arguments are as for resolveOriginal.
+func (h *Host) checkOriginalIsMounted(vmName, path, takeOver string) error {
+	if !filepath.IsAbs(path) && takeOver != "" {
+		path = filepath.Join(takeOver, path)
+		vmName = "" // the path is not one of the VM, so a user can't accept it
+	}
+
+	isKnown, err := h.checkLocation(vmName, path)
+	if err == nil && !isKnown && takeOver != "" && mayBeBareMountPoint(path) {
+		return advice.MountOriginal.For(fmt.Errorf("%s %s, so %w", path, emptyOriginal, errNotMounted))
+	}
+	return err
+}
+
+// checkInnerShares refuses a disk that would lack the data of a share inside of its original.
+func (v *vm) checkInnerShares(assignment *logv1.Assignment, disk *importedDisk) error {
+	outer := disk.volume.TakeOver
+	for _, inner := range bootspec.InnerSources(bootspec.ImportOf(assignment.Spec, disk.volume.Disk)) {
+		if _, err := v.h.checkLocation(assignment.Name, inner); err != nil {
+			return err
+		}
+
+		path := filepath.Join(disk.path, strings.TrimPrefix(inner, outer))
+		resolved, err := filepath.EvalSymlinks(path)
+		if err != nil {
+			return advice.MountPath.For(fmt.Errorf("its inner share %s: %w", inner, err))
+		}
+		if resolved != path {
+			return fmt.Errorf("its inner share %s is a link to %s, so share that path instead", inner, resolved)
+		}
+	}
+	return nil
 }
 
 // importedDisk is a volume that is being filled from its original.
@@ -154,6 +193,12 @@ func importError(volume *logv1.DesiredVolume, cause error, log io.Writer) error 
 func (v *vm) surveyOriginal(ctx context.Context, assignment *logv1.Assignment, disk *importedDisk, log io.Writer) (err error) {
 	name := disk.volume.TakeOver
 	if err := v.h.checkImportIsCurrent(assignment, name, disk.path); err != nil {
+		return err
+	}
+	if err := v.h.checkOriginalIsMounted(assignment.Name, name, assignment.TakeOver); err != nil {
+		return err
+	}
+	if err := v.checkInnerShares(assignment, disk); err != nil {
 		return err
 	}
 

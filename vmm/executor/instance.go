@@ -111,6 +111,9 @@ func (v *vm) awaitDead(ctx context.Context, conn *shimclient.Shim) bool {
 
 // onGuestState handles a state that the hypervisor reported for a live guest.
 func (v *vm) onGuestState(state driver.State) {
+	if v.startedAt.IsZero() { // otherwise the start has just recorded them
+		v.h.warnIfError("failed to record the file systems of a VM's shares", v.learnLocations())
+	}
 	if !v.ready {
 		v.hideKernelArgs()
 		v.recordRunnerFiles()

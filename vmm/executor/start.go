@@ -198,6 +198,9 @@ func (v *vm) startCommand(ctx context.Context, drv driver.Driver, action vmm.Act
 	if err != nil {
 		return command, err
 	}
+	if err := v.h.recordLocations(action.Assignment); err != nil {
+		return command, err
+	}
 	if err := v.recordCommand(command); err != nil {
 		return command, err
 	}

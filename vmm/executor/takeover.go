@@ -197,6 +197,9 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 	if err != nil {
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
 	}
+	if err := h.checkDirectoryIsMounted(assignment.Spec, dir); err != nil {
+		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
+	}
 	if bootspec.HasDirectory(assignment.Spec) { // a relative path of the VM may lead to the same files
 		inPlace = nil
 	}
@@ -211,6 +214,26 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 		writer.CloseWithError(storage.SendDirectory(ctx, resolved, isNix, writer, checkUnused, inPlace...))
 	}()
 	return reader, nil
+}
+
+// checkDirectoryIsMounted refuses a directory to take over that may be a bare mount point. The host module of microvm.nix
+// creates its links and empty shares even there, so only an image or a share with files shows that the data are present.
+func (h *Host) checkDirectoryIsMounted(spec *blixardv1.VMSpec, dir string) error {
+	if _, err := h.checkLocation("", dir); err != nil || len(bootspec.DeclaredImages(spec)) > 0 {
+		return err // checkImagesExist follows
+	}
+
+	var refusal error
+	for _, source := range bootspec.MountSources(spec.GetFlake().GetConfig()) {
+		if filepath.IsAbs(source) {
+			continue
+		}
+		refusal = h.checkOriginalIsMounted("", source, dir)
+		if refusal == nil {
+			break
+		}
+	}
+	return refusal
 }
 
 // pathsUsedInPlace returns the shares and images that a VM has at absolute paths or imports, without symlinks. The original has

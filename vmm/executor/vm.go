@@ -145,6 +145,7 @@ func (v *vm) reportDone(action vmm.Action, begin time.Time, done vmm.Done, err e
 		var missing *missingDisks
 		if errors.As(err, &missing) {
 			done.Missing = missing.uids
+			done.AwaitsMount = errors.Is(err, errNotMounted)
 		}
 		v.h.cfg.Log.Warn("an operation failed", "operation", action.Verb, "vm", action.Instance, "err", err)
 	}

@@ -4,6 +4,8 @@ import "strings"
 
 // Mount is a line of /proc/PID/mountinfo: see proc_pid_mountinfo(5).
 type Mount struct {
+	// ID is the mnt_id in the fdinfo of the mount's files.
+	ID string
 	// Root is the directory of the file system that is mounted at Point.
 	Root, Point  string
 	Type, Source string
@@ -23,17 +25,18 @@ func ParseMounts(content string) []Mount {
 		}
 
 		mounts = append(mounts, Mount{
-			Root:    unescapePath(mount[3]),
-			Point:   unescapePath(mount[4]),
+			ID:      mount[0],
+			Root:    UnescapePath(mount[3]),
+			Point:   UnescapePath(mount[4]),
 			Type:    system[0],
-			Source:  system[1],
+			Source:  UnescapePath(system[1]),
 			Options: system[2],
 		})
 	}
 	return mounts
 }
 
-// unescapePath decodes the four characters that the kernel escapes in the path of a mount.
-func unescapePath(escaped string) string {
+// UnescapePath decodes the four characters that the kernel escapes in the path of a mount. fstab(5) has the same form.
+func UnescapePath(escaped string) string {
 	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(escaped)
 }

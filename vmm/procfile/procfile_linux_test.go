@@ -67,7 +67,7 @@ func TestTableReturnsNumbersByName(t *testing.T) {
 
 func TestPathOfMountIsUnescaped(t *testing.T) {
 	got := ParseMounts(`25 22 254:32 /sub /my\040"data"\134040 ro shared:1 - ext4 /dev/vdc rw,discard` + "\n26 22\n")
-	want := []Mount{{Root: "/sub", Point: `/my "data"\040`, Type: "ext4", Source: "/dev/vdc", Options: "rw,discard"}}
+	want := []Mount{{ID: "25", Root: "/sub", Point: `/my "data"\040`, Type: "ext4", Source: "/dev/vdc", Options: "rw,discard"}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -98,3 +98,11 @@ func (l localHost) FinishShare(req *hostv1.FinishShareRequest) error {
 	}
 	return host.FinishShare(req)
 }
+
+func (l localHost) AcceptShare(req *hostv1.AcceptShareRequest) error {
+	host, err := l.executor()
+	if err != nil {
+		return err
+	}
+	return host.AcceptShare(req.Vm, req.Path)
+}

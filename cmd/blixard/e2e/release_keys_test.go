@@ -42,6 +42,7 @@ var structFormats = []struct{ name, tag, pkg, typ string }{
 	{"attachment", "json", "vmm/network/router", "Attachment"},
 	{"nix-root", "json", "vmm/nix", "heldPath"},
 	{"outdated-original", "json", "vmm/executor", "outdatedOriginal"},
+	{"location", "json", "vmm/executor", "knownLocation"},
 	{"host", "json", "vmm/executor", "hostRecord"},
 	{"instance", "json", "vmm/executor", "record"},
 	{"guest-state", "json", "vmm/executor", "guestState"},

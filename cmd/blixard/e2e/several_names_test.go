@@ -26,7 +26,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	tested := map[string]bool{
 		// These commands only read, or need other kinds of VMs.
 		"node stats": true, "vm build": true, "snapshot delete": true, "disk purge": true, "volume inspect": true, "image inspect": true,
-		"node label": true, "network allow": true, "node accept-address": true, "vm unshare": true, // take one name, and several values
+		"node label": true, "network allow": true, "node accept-address": true, "vm unshare": true, "vm accept-share": true, // take one name, and several values
 		"address create": true, "address update": true, "address delete": true, // need hosts with a LAN
 		"image rm": true, "image delete": true, // print the lines of Docker
 		"cluster accept-disks": true, // needs a restored cluster

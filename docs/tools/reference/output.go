@@ -150,6 +150,7 @@ var printed = map[string]proto.Message{
 	"vm rollback":             &blixardv1.VM{},
 	"vm start":                &blixardv1.VM{},
 	"vm stop":                 &blixardv1.VM{},
+	"vm accept-share":         &blixardv1.VM{},
 	"vm unshare":              &blixardv1.VM{},
 	"vm update":               &blixardv1.VM{},
 	"volume create":           &blixardv1.Volume{},

@@ -528,7 +528,7 @@ const (
 	ImportObstacle_IMPORT_OBSTACLE_UNSPECIFIED ImportObstacle = 0
 	// The guest only reads it, so the host provides its content.
 	ImportObstacle_IMPORT_OBSTACLE_READ_ONLY ImportObstacle = 1
-	// The source contains another share or image of the VM, or is inside of one.
+	// The source is inside of another share, or contains a share or an image that can't be part of its volume.
 	ImportObstacle_IMPORT_OBSTACLE_NESTED ImportObstacle = 2
 	// The VM has another share or volume with the same source.
 	ImportObstacle_IMPORT_OBSTACLE_MOUNTED_TWICE ImportObstacle = 3
@@ -3364,7 +3364,9 @@ type MicrovmVolume struct {
 	// The size of the volume.
 	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The share or image that an import has replaced with this volume. Unset for a volume of the flake.
-	Origin        *MicrovmMount `protobuf:"bytes,3,opt,name=origin,proto3" json:"origin,omitempty"`
+	Origin *MicrovmMount `protobuf:"bytes,3,opt,name=origin,proto3" json:"origin,omitempty"`
+	// The shares inside of origin. The guest gets each as a bind mount of its directory in this volume.
+	InnerShares   []*MicrovmMount `protobuf:"bytes,2120,rep,name=inner_shares,json=innerShares,proto3" json:"inner_shares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3416,6 +3418,13 @@ func (x *MicrovmVolume) GetSizeBytes() uint64 {
 func (x *MicrovmVolume) GetOrigin() *MicrovmMount {
 	if x != nil {
 		return x.Origin
+	}
+	return nil
+}
+
+func (x *MicrovmVolume) GetInnerShares() []*MicrovmMount {
+	if x != nil {
+		return x.InnerShares
 	}
 	return nil
 }
@@ -4888,12 +4897,13 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\amachine\x18\x05 \x01(\tR\amachine\x12\x1e\n" +
 	"\n" +
 	"inhibitors\x18\x06 \x01(\tR\n" +
-	"inhibitors\"v\n" +
+	"inhibitors\"\xb4\x01\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x120\n" +
-	"\x06origin\x18\x03 \x01(\v2\x18.blixard.v1.MicrovmMountR\x06origin\"\xc7\x01\n" +
+	"\x06origin\x18\x03 \x01(\v2\x18.blixard.v1.MicrovmMountR\x06origin\x12<\n" +
+	"\finner_shares\x18\xc8\x10 \x03(\v2\x18.blixard.v1.MicrovmMountR\vinnerShares\"\xc7\x01\n" +
 	"\fMicrovmMount\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12)\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x15.blixard.v1.MountKindR\x04kind\x12\x1f\n" +
@@ -5168,29 +5178,30 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	34, // 61: blixard.v1.MicrovmConfig.mounts:type_name -> blixard.v1.MicrovmMount
 	32, // 62: blixard.v1.MicrovmConfig.activation:type_name -> blixard.v1.MicrovmActivation
 	34, // 63: blixard.v1.MicrovmVolume.origin:type_name -> blixard.v1.MicrovmMount
-	8,  // 64: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
-	9,  // 65: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
-	36, // 66: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	37, // 67: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	39, // 68: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	38, // 69: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	38, // 70: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	10, // 71: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	23, // 72: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	44, // 73: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	45, // 74: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	47, // 75: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	48, // 76: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	46, // 77: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	55, // 78: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	55, // 79: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	55, // 80: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	55, // 81: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	82, // [82:82] is the sub-list for method output_type
-	82, // [82:82] is the sub-list for method input_type
-	82, // [82:82] is the sub-list for extension type_name
-	82, // [82:82] is the sub-list for extension extendee
-	0,  // [0:82] is the sub-list for field type_name
+	34, // 64: blixard.v1.MicrovmVolume.inner_shares:type_name -> blixard.v1.MicrovmMount
+	8,  // 65: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
+	9,  // 66: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
+	36, // 67: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	37, // 68: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	39, // 69: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	38, // 70: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	38, // 71: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	10, // 72: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	23, // 73: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	44, // 74: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	45, // 75: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	47, // 76: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	48, // 77: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	46, // 78: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	55, // 79: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	55, // 80: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	55, // 81: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	55, // 82: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	83, // [83:83] is the sub-list for method output_type
+	83, // [83:83] is the sub-list for method input_type
+	83, // [83:83] is the sub-list for extension type_name
+	83, // [83:83] is the sub-list for extension extendee
+	0,  // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }

@@ -2374,6 +2374,105 @@ func (x *TakeOver) GetDirectory() string {
 	return ""
 }
 
+type AcceptShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The source of the share, or the path of the image.
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptShareRequest) Reset() {
+	*x = AcceptShareRequest{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptShareRequest) ProtoMessage() {}
+
+func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
+func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *AcceptShareRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AcceptShareRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+type AcceptShareResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host that has the path.
+	Node          string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptShareResponse) Reset() {
+	*x = AcceptShareResponse{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptShareResponse) ProtoMessage() {}
+
+func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
+func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *AcceptShareResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 type InspectImportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The VM that uses the path, or will be created with take_over.
@@ -2388,7 +2487,7 @@ type InspectImportRequest struct {
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2499,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2512,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *InspectImportRequest) GetName() string {
@@ -2460,7 +2559,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2571,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2584,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *InspectImportResponse) GetComplete() bool {
@@ -2551,7 +2650,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2662,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2675,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -2624,7 +2723,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2636,7 +2735,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2649,7 +2748,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -2721,7 +2820,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2832,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2845,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -2808,7 +2907,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2820,7 +2919,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2833,7 +2932,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -2968,7 +3067,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2980,7 +3079,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2993,7 +3092,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -3069,7 +3168,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3180,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3193,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -3154,7 +3253,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3265,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3278,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -3237,7 +3336,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3249,7 +3348,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3262,7 +3361,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -3333,7 +3432,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3345,7 +3444,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3358,7 +3457,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -3401,7 +3500,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3512,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3525,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -3477,7 +3576,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3588,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3601,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -3579,7 +3678,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3690,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3703,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -3677,7 +3776,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3788,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3801,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -3775,7 +3874,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3886,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +3899,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -3854,7 +3953,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3965,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3978,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -3928,7 +4027,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4039,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4052,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -3980,7 +4079,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4091,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4104,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -4037,7 +4136,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4148,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4161,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -4127,7 +4226,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4238,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4251,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -4188,7 +4287,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4200,7 +4299,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4213,7 +4312,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -4257,7 +4356,7 @@ type HostTie struct {
 
 func (x *HostTie) Reset() {
 	*x = HostTie{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4368,7 @@ func (x *HostTie) String() string {
 func (*HostTie) ProtoMessage() {}
 
 func (x *HostTie) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4381,7 @@ func (x *HostTie) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostTie.ProtoReflect.Descriptor instead.
 func (*HostTie) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HostTie) GetVm() string {
@@ -4341,7 +4440,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +4452,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +4465,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -4428,7 +4527,7 @@ type PlanVMsRequest struct {
 
 func (x *PlanVMsRequest) Reset() {
 	*x = PlanVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4440,7 +4539,7 @@ func (x *PlanVMsRequest) String() string {
 func (*PlanVMsRequest) ProtoMessage() {}
 
 func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4453,7 +4552,7 @@ func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
 func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PlanVMsRequest) GetChanges() []*VMChange {
@@ -4502,7 +4601,7 @@ type VMChange struct {
 
 func (x *VMChange) Reset() {
 	*x = VMChange{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4613,7 @@ func (x *VMChange) String() string {
 func (*VMChange) ProtoMessage() {}
 
 func (x *VMChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4626,7 @@ func (x *VMChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
 func (*VMChange) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *VMChange) GetRequest() isVMChange_Request {
@@ -4649,7 +4748,7 @@ type PlanVMsResponse struct {
 
 func (x *PlanVMsResponse) Reset() {
 	*x = PlanVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4661,7 +4760,7 @@ func (x *PlanVMsResponse) String() string {
 func (*PlanVMsResponse) ProtoMessage() {}
 
 func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4674,7 +4773,7 @@ func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
 func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
@@ -4726,7 +4825,7 @@ type HostLossForecast struct {
 
 func (x *HostLossForecast) Reset() {
 	*x = HostLossForecast{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4738,7 +4837,7 @@ func (x *HostLossForecast) String() string {
 func (*HostLossForecast) ProtoMessage() {}
 
 func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4751,7 +4850,7 @@ func (x *HostLossForecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLossForecast.ProtoReflect.Descriptor instead.
 func (*HostLossForecast) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *HostLossForecast) GetVm() string {
@@ -4815,7 +4914,7 @@ type VMOutcome struct {
 
 func (x *VMOutcome) Reset() {
 	*x = VMOutcome{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4827,7 +4926,7 @@ func (x *VMOutcome) String() string {
 func (*VMOutcome) ProtoMessage() {}
 
 func (x *VMOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4840,7 +4939,7 @@ func (x *VMOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
 func (*VMOutcome) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VMOutcome) GetNode() string {
@@ -4905,7 +5004,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4917,7 +5016,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4930,7 +5029,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -5004,7 +5103,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5115,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5128,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -5068,7 +5167,7 @@ type SavedTail struct {
 
 func (x *SavedTail) Reset() {
 	*x = SavedTail{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5080,7 +5179,7 @@ func (x *SavedTail) String() string {
 func (*SavedTail) ProtoMessage() {}
 
 func (x *SavedTail) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5093,7 +5192,7 @@ func (x *SavedTail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedTail.ProtoReflect.Descriptor instead.
 func (*SavedTail) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SavedTail) GetNode() string {
@@ -5324,7 +5423,12 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04code\x18\x04 \x01(\rR\x04code\"<\n" +
 	"\bTakeOver\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
-	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"q\n" +
+	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"<\n" +
+	"\x12AcceptShareRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\")\n" +
+	"\x13AcceptShareResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\"q\n" +
 	"\x14InspectImportRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\ttake_over\x18\x02 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x12\x12\n" +
@@ -5633,7 +5737,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x12\x1e\n" +
 	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v\x12\x17\n" +
 	"\x13VM_CONDITION_BOOTED\x10\f\x12\x17\n" +
-	"\x13VM_CONDITION_COPIED\x10\r2\x87\v\n" +
+	"\x13VM_CONDITION_COPIED\x10\r2\xdc\v\n" +
 	"\tVMService\x127\n" +
 	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x12W\n" +
 	"\x0eBatchCreateVMs\x12!.blixard.v1.BatchCreateVMsRequest\x1a\".blixard.v1.BatchCreateVMsResponse\x126\n" +
@@ -5656,6 +5760,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tExplainVM\x12\x1c.blixard.v1.ExplainVMRequest\x1a\x1d.blixard.v1.ExplainVMResponse\"\x03\x90\x02\x01\x12G\n" +
 	"\aPlanVMs\x12\x1a.blixard.v1.PlanVMsRequest\x1a\x1b.blixard.v1.PlanVMsResponse\"\x03\x90\x02\x01\x12V\n" +
 	"\rInspectImport\x12 .blixard.v1.InspectImportRequest\x1a!.blixard.v1.InspectImportResponse0\x01\x12S\n" +
+	"\vAcceptShare\x12\x1e.blixard.v1.AcceptShareRequest\x1a\x1f.blixard.v1.AcceptShareResponse\"\x03\x90\x02\x02\x12S\n" +
 	"\fStreamVMLogs\x12\x1f.blixard.v1.StreamVMLogsRequest\x1a .blixard.v1.StreamVMLogsResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -5671,7 +5776,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -5698,183 +5803,187 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*BatchCreateVMsResponse)(nil),    // 22: blixard.v1.BatchCreateVMsResponse
 	(*CreateVMResult)(nil),            // 23: blixard.v1.CreateVMResult
 	(*TakeOver)(nil),                  // 24: blixard.v1.TakeOver
-	(*InspectImportRequest)(nil),      // 25: blixard.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),     // 26: blixard.v1.InspectImportResponse
-	(*GetVMRequest)(nil),              // 27: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 28: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 29: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 30: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 31: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 32: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 33: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 34: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 35: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 36: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 37: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 38: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 39: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 40: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 41: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 42: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 43: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 44: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 45: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 46: blixard.v1.ExplainVMResponse
-	(*HostTie)(nil),                   // 47: blixard.v1.HostTie
-	(*PlacementVerdict)(nil),          // 48: blixard.v1.PlacementVerdict
-	(*PlanVMsRequest)(nil),            // 49: blixard.v1.PlanVMsRequest
-	(*VMChange)(nil),                  // 50: blixard.v1.VMChange
-	(*PlanVMsResponse)(nil),           // 51: blixard.v1.PlanVMsResponse
-	(*HostLossForecast)(nil),          // 52: blixard.v1.HostLossForecast
-	(*VMOutcome)(nil),                 // 53: blixard.v1.VMOutcome
-	(*StreamVMLogsRequest)(nil),       // 54: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 55: blixard.v1.StreamVMLogsResponse
-	(*SavedTail)(nil),                 // 56: blixard.v1.SavedTail
-	nil,                               // 57: blixard.v1.VM.LabelsEntry
-	nil,                               // 58: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 59: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 60: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 61: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 62: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 63: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	nil,                               // 64: blixard.v1.RollbackVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 65: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 66: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 67: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 68: google.protobuf.Duration
-	(Protocol)(0),                     // 69: blixard.v1.Protocol
-	(*Replication)(nil),               // 70: blixard.v1.Replication
-	(*Error)(nil),                     // 71: blixard.v1.Error
-	(*CreateVolumeRequest)(nil),       // 72: blixard.v1.CreateVolumeRequest
-	(*CreateNetworkRequest)(nil),      // 73: blixard.v1.CreateNetworkRequest
-	(*CreateSecretRequest)(nil),       // 74: blixard.v1.CreateSecretRequest
+	(*AcceptShareRequest)(nil),        // 25: blixard.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),       // 26: blixard.v1.AcceptShareResponse
+	(*InspectImportRequest)(nil),      // 27: blixard.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),     // 28: blixard.v1.InspectImportResponse
+	(*GetVMRequest)(nil),              // 29: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 30: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 31: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 32: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 33: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 34: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 35: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 36: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 37: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 38: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 39: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 40: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 41: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 42: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 43: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 44: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 45: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 46: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 47: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 48: blixard.v1.ExplainVMResponse
+	(*HostTie)(nil),                   // 49: blixard.v1.HostTie
+	(*PlacementVerdict)(nil),          // 50: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 51: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 52: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 53: blixard.v1.PlanVMsResponse
+	(*HostLossForecast)(nil),          // 54: blixard.v1.HostLossForecast
+	(*VMOutcome)(nil),                 // 55: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 56: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 57: blixard.v1.StreamVMLogsResponse
+	(*SavedTail)(nil),                 // 58: blixard.v1.SavedTail
+	nil,                               // 59: blixard.v1.VM.LabelsEntry
+	nil,                               // 60: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 61: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 62: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 63: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 64: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 65: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	nil,                               // 66: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 67: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 68: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 69: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 70: google.protobuf.Duration
+	(Protocol)(0),                     // 71: blixard.v1.Protocol
+	(*Replication)(nil),               // 72: blixard.v1.Replication
+	(*Error)(nil),                     // 73: blixard.v1.Error
+	(*CreateVolumeRequest)(nil),       // 74: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 75: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 76: blixard.v1.CreateSecretRequest
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	57, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	58, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	65, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	66, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	66, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
-	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
-	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
-	6,  // 7: blixard.v1.VM.containers:type_name -> blixard.v1.VM
-	3,  // 8: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
-	1,  // 9: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	65, // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	67, // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	12, // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
-	2,  // 13: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
-	7,  // 14: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
-	13, // 15: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
-	15, // 16: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
-	17, // 17: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
-	19, // 18: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
-	18, // 19: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
-	16, // 20: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	14, // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	11, // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
-	10, // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
-	9,  // 24: blixard.v1.VMStatus.kernel:type_name -> blixard.v1.VMKernel
-	65, // 25: blixard.v1.VMKernel.outdated_time:type_name -> google.protobuf.Timestamp
-	68, // 26: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
-	68, // 27: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
-	65, // 28: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	69, // 29: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	70, // 30: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	70, // 31: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
-	4,  // 32: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	65, // 33: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	65, // 34: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	68, // 35: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	59, // 36: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	60, // 37: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	66, // 38: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	24, // 39: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	20, // 40: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
-	23, // 41: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
-	6,  // 42: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
-	71, // 43: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
-	24, // 44: blixard.v1.InspectImportRequest.take_over:type_name -> blixard.v1.TakeOver
-	61, // 45: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 46: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	66, // 47: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	62, // 48: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	63, // 49: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	68, // 50: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	68, // 51: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	68, // 52: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	64, // 53: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
-	68, // 54: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 55: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	68, // 56: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	44, // 57: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	66, // 58: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	65, // 59: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	18, // 60: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	66, // 61: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	48, // 62: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	47, // 63: blixard.v1.ExplainVMResponse.ties:type_name -> blixard.v1.HostTie
-	50, // 64: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	20, // 65: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	30, // 66: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	72, // 67: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
-	73, // 68: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
-	74, // 69: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
-	31, // 70: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
-	53, // 71: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	39, // 72: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
-	52, // 73: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
-	47, // 74: blixard.v1.PlanVMsResponse.ties:type_name -> blixard.v1.HostTie
-	71, // 75: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	56, // 76: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
-	65, // 77: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
-	20, // 78: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	21, // 79: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
-	27, // 80: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	28, // 81: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	30, // 82: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	31, // 83: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	32, // 84: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	33, // 85: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	34, // 86: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	35, // 87: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	36, // 88: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	37, // 89: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	38, // 90: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	39, // 91: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	40, // 92: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	41, // 93: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	42, // 94: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	45, // 95: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	49, // 96: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	25, // 97: blixard.v1.VMService.InspectImport:input_type -> blixard.v1.InspectImportRequest
-	54, // 98: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 99: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	22, // 100: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
-	6,  // 101: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	29, // 102: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 103: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 104: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 105: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 106: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 107: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 108: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 109: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 110: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 111: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 112: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 113: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 114: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	43, // 115: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	46, // 116: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	51, // 117: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	26, // 118: blixard.v1.VMService.InspectImport:output_type -> blixard.v1.InspectImportResponse
-	55, // 119: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	99, // [99:120] is the sub-list for method output_type
-	78, // [78:99] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	59,  // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	60,  // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	67,  // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	68,  // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	68,  // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	0,   // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
+	8,   // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
+	6,   // 7: blixard.v1.VM.containers:type_name -> blixard.v1.VM
+	3,   // 8: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
+	1,   // 9: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
+	67,  // 10: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	69,  // 11: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	12,  // 12: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
+	2,   // 13: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
+	7,   // 14: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
+	13,  // 15: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
+	15,  // 16: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
+	17,  // 17: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
+	19,  // 18: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
+	18,  // 19: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
+	16,  // 20: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
+	14,  // 21: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
+	11,  // 22: blixard.v1.VMStatus.suspensions:type_name -> blixard.v1.VMSuspensions
+	10,  // 23: blixard.v1.VMStatus.memory_excess:type_name -> blixard.v1.MemoryExcess
+	9,   // 24: blixard.v1.VMStatus.kernel:type_name -> blixard.v1.VMKernel
+	67,  // 25: blixard.v1.VMKernel.outdated_time:type_name -> google.protobuf.Timestamp
+	70,  // 26: blixard.v1.VMSuspensions.last:type_name -> google.protobuf.Duration
+	70,  // 27: blixard.v1.VMSuspensions.longest:type_name -> google.protobuf.Duration
+	67,  // 28: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	71,  // 29: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	72,  // 30: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	72,  // 31: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	4,   // 32: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	67,  // 33: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	67,  // 34: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	70,  // 35: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	61,  // 36: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	62,  // 37: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	68,  // 38: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	24,  // 39: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	20,  // 40: blixard.v1.BatchCreateVMsRequest.requests:type_name -> blixard.v1.CreateVMRequest
+	23,  // 41: blixard.v1.BatchCreateVMsResponse.results:type_name -> blixard.v1.CreateVMResult
+	6,   // 42: blixard.v1.CreateVMResult.vm:type_name -> blixard.v1.VM
+	73,  // 43: blixard.v1.CreateVMResult.error:type_name -> blixard.v1.Error
+	24,  // 44: blixard.v1.InspectImportRequest.take_over:type_name -> blixard.v1.TakeOver
+	63,  // 45: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,   // 46: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	68,  // 47: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	64,  // 48: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	65,  // 49: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	70,  // 50: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	70,  // 51: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	70,  // 52: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	66,  // 53: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	70,  // 54: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,   // 55: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	70,  // 56: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	46,  // 57: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	68,  // 58: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	67,  // 59: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	18,  // 60: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	68,  // 61: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	50,  // 62: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	49,  // 63: blixard.v1.ExplainVMResponse.ties:type_name -> blixard.v1.HostTie
+	52,  // 64: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	20,  // 65: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	32,  // 66: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	74,  // 67: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	75,  // 68: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	76,  // 69: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	33,  // 70: blixard.v1.VMChange.delete:type_name -> blixard.v1.DeleteVMRequest
+	55,  // 71: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	41,  // 72: blixard.v1.PlanVMsResponse.moves:type_name -> blixard.v1.MigrateVMRequest
+	54,  // 73: blixard.v1.PlanVMsResponse.host_losses:type_name -> blixard.v1.HostLossForecast
+	49,  // 74: blixard.v1.PlanVMsResponse.ties:type_name -> blixard.v1.HostTie
+	73,  // 75: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	58,  // 76: blixard.v1.StreamVMLogsResponse.saved_tail:type_name -> blixard.v1.SavedTail
+	67,  // 77: blixard.v1.SavedTail.save_time:type_name -> google.protobuf.Timestamp
+	20,  // 78: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	21,  // 79: blixard.v1.VMService.BatchCreateVMs:input_type -> blixard.v1.BatchCreateVMsRequest
+	29,  // 80: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	30,  // 81: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	32,  // 82: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	33,  // 83: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	34,  // 84: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	35,  // 85: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	36,  // 86: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	37,  // 87: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	38,  // 88: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	39,  // 89: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	40,  // 90: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	41,  // 91: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	42,  // 92: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	43,  // 93: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	44,  // 94: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	47,  // 95: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	51,  // 96: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	27,  // 97: blixard.v1.VMService.InspectImport:input_type -> blixard.v1.InspectImportRequest
+	25,  // 98: blixard.v1.VMService.AcceptShare:input_type -> blixard.v1.AcceptShareRequest
+	56,  // 99: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,   // 100: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	22,  // 101: blixard.v1.VMService.BatchCreateVMs:output_type -> blixard.v1.BatchCreateVMsResponse
+	6,   // 102: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	31,  // 103: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,   // 104: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,   // 105: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,   // 106: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,   // 107: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,   // 108: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,   // 109: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,   // 110: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,   // 111: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,   // 112: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,   // 113: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,   // 114: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,   // 115: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	45,  // 116: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	48,  // 117: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	53,  // 118: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	28,  // 119: blixard.v1.VMService.InspectImport:output_type -> blixard.v1.InspectImportResponse
+	26,  // 120: blixard.v1.VMService.AcceptShare:output_type -> blixard.v1.AcceptShareResponse
+	57,  // 121: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	100, // [100:122] is the sub-list for method output_type
+	78,  // [78:100] is the sub-list for method input_type
+	78,  // [78:78] is the sub-list for extension type_name
+	78,  // [78:78] is the sub-list for extension extendee
+	0,   // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -5889,8 +5998,8 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[6].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[32].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[44].OneofWrappers = []any{
+	file_blixard_v1_vm_proto_msgTypes[34].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[46].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
 		(*VMChange_CreateVolume)(nil),
@@ -5904,7 +6013,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   59,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

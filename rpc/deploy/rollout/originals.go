@@ -14,7 +14,10 @@ func (p *Plan) reusedBy(c *Change, spec *blixardv1.VMSpec) []string {
 		isImported := slices.ContainsFunc(spec.GetFlake().GetImports(), func(i *blixardv1.ImportedPath) bool { return i.Path == path })
 		isCopied := c.Creates() && (isImported || c.group.TakeOver.GetDirectory() == path)
 		isVolume := slices.Contains(bootspec.DeclaredImages(spec), path) || bootspec.HasOwnDisk(spec, path) // it may replace other data
-		return !isCopied && !isVolume && !bootspec.HasPath(bootspec.DataUses(spec, nil), path)
+		isInner := slices.ContainsFunc(bootspec.Imports(spec), func(v *blixardv1.MicrovmVolume) bool {
+			return slices.Contains(bootspec.InnerSources(v), path) // so may this
+		})
+		return !isCopied && !isVolume && !isInner && !bootspec.HasPath(bootspec.DataUses(spec, nil), path)
 	}
 	return slices.DeleteFunc(slices.Clone(p.Options.ReuseOriginals), isUnused)
 }

@@ -76,6 +76,15 @@ func (s ShareMount) Step(server ...string) []string {
 	return append([]string{shim.Self, shareFlag, string(text), "--"}, server...)
 }
 
+// ShareOfStep returns the share of a result of [ShareMount.Step], and reports whether a step is one.
+func ShareOfStep(step []string) (share ShareMount, isShare bool) {
+	if len(step) < 2 || step[1] != shareFlag {
+		return share, false
+	}
+	_, isShare = parseWrapperArgs(step[2:], &share)
+	return share, isShare
+}
+
 // prepareWithoutOwner mounts the directory in a new mount namespace, listens, and filters the calls of the server.
 func (s ShareMount) prepareWithoutOwner() error {
 	if err := unshareMounts(); err != nil {

@@ -20,6 +20,8 @@ import (
 type Import struct {
 	*blixardv1.ImportedPath
 	Survey *blixardv1.InspectImportResponse
+	// Inner has the shares inside of the path, which become parts of its disk.
+	Inner []*blixardv1.MicrovmMount
 }
 
 // Importer chooses the imports of one VM.
@@ -45,11 +47,15 @@ func (im Importer) Plan(cli *cmdclient.Client, paths []string) (imports []Import
 		taken = append(taken, imported.Image)
 	}
 
+	config := im.Flake.GetConfig()
 	for _, original := range paths {
 		if slices.ContainsFunc(imports, func(earlier Import) bool { return earlier.Path == original }) {
 			continue
 		}
-		if err := nixflake.CheckImport(im.Flake.GetConfig(), original); err != nil {
+		if outer := config.OuterShare(original); outer != nil && slices.Contains(paths, outer.Source) {
+			continue
+		}
+		if err := nixflake.CheckImport(config, original); err != nil {
 			return nil, &failure.Failure{Code: failure.ExitConflict, What: output.OneLine(err.Error())}
 		}
 
@@ -65,7 +71,11 @@ func (im Importer) Plan(cli *cmdclient.Client, paths []string) (imports []Import
 		image := diskNameFor(original, taken)
 		taken = append(taken, image)
 		planned := &blixardv1.ImportedPath{Path: original, Image: image, SizeBytes: size, FileCount: survey.FileCount}
-		imports = append(imports, Import{planned, survey})
+		isOutside := func(mount *blixardv1.MicrovmMount) bool {
+			return config.OuterShare(mount.Source).GetSource() != original
+		}
+		inner := slices.DeleteFunc(slices.Clone(config.GetMounts()), isOutside)
+		imports = append(imports, Import{ImportedPath: planned, Survey: survey, Inner: inner})
 	}
 	return imports, nil
 }
@@ -132,6 +142,13 @@ func (i Import) String() string {
 func DescribeImports(w io.Writer, vm string, imports []Import) {
 	for _, imported := range imports {
 		fmt.Fprintf(w, "%s: %s\n", vm, imported)
+		for _, inner := range imported.Inner {
+			sentence := fmt.Sprintf("The share %s becomes a part of that disk, and stays at %s in the guest.", inner.Source, inner.MountPoint)
+			if inner.ReadOnly {
+				sentence += " It stays read-only, and no longer follows the host's changes."
+			}
+			fmt.Fprintf(w, "%s: %s\n", vm, output.OneLine(sentence))
+		}
 		if inUse := imported.Survey.InUse; inUse != "" {
 			fmt.Fprintf(w, "%s: The copy fails as long as %s.\n", vm, output.OneLine(inUse))
 		}

@@ -93,6 +93,7 @@ func TestMatrixGuests(t *testing.T) {
 			otherStorage: []string{"extraArgsScript"}, hasDirectory: true,
 		},
 		"own-disks":       {memoryMiB: 512, volumes: 1},
+		"nested":          {memoryMiB: 512, asksForKVM: true, volumes: 1},
 		"named-interface": {memoryMiB: 512, asksForKVM: true},
 		"imports":         {memoryMiB: 512, asksForKVM: true, socket: ".7889b9afdff6ad7b.sock", volumes: 5, paths: []string{"/srv/media"}},
 		"images": {

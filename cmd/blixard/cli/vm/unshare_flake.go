@@ -22,6 +22,9 @@ import (
 // VM runs, stops the VM, copies the data, and starts it. So the command may end at any time, and a repetition waits again.
 
 func (c *unshareCmd) unshareFlake(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	if err := c.refreshNestedShares(cli, vm); err != nil {
+		return err
+	}
 	named := cmdclient.CleanPaths(c.Paths)
 	importing := vm.Status.GetImporting()
 	if len(named) == 0 {
@@ -51,14 +54,28 @@ func (c *unshareCmd) unshareFlake(cli *cmdclient.Client, vm *blixardv1.VM) error
 	return cli.Print(vm, vmview.Table(vm))
 }
 
+// refreshNestedShares replaces the mounts in vm by those of a new evaluation, if release 0.1.0 may have classified them. That
+// release has marked each outer share as one that can't be imported.
+func (c *unshareCmd) refreshNestedShares(cli *cmdclient.Client, vm *blixardv1.VM) error {
+	config := vm.Spec.GetFlake().Config
+	mayBeOutdated := func(mount *blixardv1.MicrovmMount) bool {
+		return mount.Obstacle == blixardv1.ImportObstacle_IMPORT_OBSTACLE_NESTED && config.OuterShare(mount.Source) == nil
+	}
+	if !slices.ContainsFunc(config.GetMounts(), mayBeOutdated) {
+		return nil
+	}
+
+	d, err := c.draftWithImports(cli, vm, nil)
+	if err != nil {
+		return err
+	}
+	config.Mounts = d.Spec.GetFlake().GetConfig().GetMounts()
+	return nil
+}
+
 // importedDisk returns the volume that has replaced a path, or nil.
 func importedDisk(spec *blixardv1.VMSpec, path string) *blixardv1.MicrovmVolume {
-	for _, volume := range bootspec.Imports(spec) {
-		if volume.Origin.Source == path {
-			return volume
-		}
-	}
-	return nil
+	return spec.GetFlake().GetConfig().VolumeFrom(path)
 }
 
 // importablePaths returns the shares and images that a disk can replace, and names the others. Without any, it returns an error.
@@ -68,6 +85,9 @@ func importablePaths(cli *cmdclient.Client, vm *blixardv1.VM) (paths []string, _
 	for _, mount := range config.GetMounts() {
 		if bootspec.IsImportedByDefault(mount) {
 			paths = append(paths, mount.Source)
+			continue
+		}
+		if outer := config.OuterShare(mount.Source); outer != nil && bootspec.IsImportedByDefault(outer) {
 			continue
 		}
 		why := cmp.Or(nixflake.WhyNotImportable(mount), "a share below /run is imported only if you name it")
@@ -313,6 +333,9 @@ func adviseReturn(cli *cmdclient.Client, name string, imports []draft.Import) {
 	command := advice.Blixard("vm", "rollback", name, "--now")
 	for _, imported := range imports {
 		command = command.With("--reuse-original", imported.Path)
+		for _, inner := range imported.Inner {
+			command = command.With("--reuse-original", inner.Source)
+		}
 	}
 	fmt.Fprintf(cli.Err, "The copy is complete, and %s has its new disks. %s returns to the shares, without the writes since the copy.\n",
 		name, command.Quoted())
@@ -324,7 +347,8 @@ func (c *unshareCmd) growImports(cli *cmdclient.Client, vm *blixardv1.VM, paths 
 	d := draft.Of(vm)
 	flake := d.Spec.GetFlake()
 	for _, imported := range flake.Imports {
-		if !slices.Contains(paths, imported.Path) {
+		isInDisk := func(path string) bool { return importedDisk(d.Spec, path).GetImage() == imported.Image }
+		if !slices.ContainsFunc(paths, isInDisk) {
 			continue
 		}
 

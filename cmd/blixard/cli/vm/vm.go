@@ -6,21 +6,22 @@ import (
 
 // Cmd is 'blixard vm'.
 type Cmd struct {
-	List    listCmd    `cmd:"" aliases:"ls" help:"List all VMs and their hosts, also stopped ones."`
-	Get     getCmd     `cmd:"" help:"Show a VM."`
-	Explain explainCmd `cmd:"" help:"Explain why a VM is on its host, or why it doesn't run."`
-	Create  createCmd  `cmd:"" help:"Create and start a VM, also from a flake or a disk image."`
-	Update  updateCmd  `cmd:"" help:"Change the memory, CPUs, image, ports, ... of a VM."`
-	Migrate migrateCmd `cmd:"" help:"Move VMs to another host."`
-	Console consoleCmd `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
-	Start   StartCmd   `cmd:"" help:"Start stopped VMs."`
-	Stop    StopCmd    `cmd:"" help:"Shut down VMs, or kill them after their stop timeout."`
-	Restart RestartCmd `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
-	Pause   PauseCmd   `cmd:"" help:"Pause VMs."`
-	Resume  ResumeCmd  `cmd:"" help:"Resume paused VMs."`
-	Clone   cloneCmd   `cmd:"" help:"Create a VM from a snapshot."`
-	Unshare unshareCmd `cmd:"" help:"Copy a VM's paths of the host into disks, with a restart."`
-	Delete  deleteCmd  `cmd:"" help:"Delete VMs and their disks. Volumes are kept by default."`
+	List        listCmd        `cmd:"" aliases:"ls" help:"List all VMs and their hosts, also stopped ones."`
+	Get         getCmd         `cmd:"" help:"Show a VM."`
+	Explain     explainCmd     `cmd:"" help:"Explain why a VM is on its host, or why it doesn't run."`
+	Create      createCmd      `cmd:"" help:"Create and start a VM, also from a flake or a disk image."`
+	Update      updateCmd      `cmd:"" help:"Change the memory, CPUs, image, ports, ... of a VM."`
+	Migrate     migrateCmd     `cmd:"" help:"Move VMs to another host."`
+	Console     consoleCmd     `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
+	Start       StartCmd       `cmd:"" help:"Start stopped VMs."`
+	Stop        StopCmd        `cmd:"" help:"Shut down VMs, or kill them after their stop timeout."`
+	Restart     RestartCmd     `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
+	Pause       PauseCmd       `cmd:"" help:"Pause VMs."`
+	Resume      ResumeCmd      `cmd:"" help:"Resume paused VMs."`
+	Clone       cloneCmd       `cmd:"" help:"Create a VM from a snapshot."`
+	Unshare     unshareCmd     `cmd:"" help:"Copy a VM's paths of the host into disks, with a restart."`
+	AcceptShare acceptShareCmd `cmd:"" help:"Let a VM use a share that is now in another file system."`
+	Delete      deleteCmd      `cmd:"" help:"Delete VMs and their disks. Volumes are kept by default."`
 
 	History  historyCmd  `cmd:"" group:"Specs:" help:"Show earlier specs of a VM."`
 	Diff     diffCmd     `cmd:"" group:"Specs:" help:"Compare two specs of a VM, and their packages."`

@@ -173,7 +173,9 @@ type HostShare struct {
 	// The store path of the VM's Nix runner, which shows who serves the share; empty: the VM has none.
 	Runner string `protobuf:"bytes,3,opt,name=runner,proto3" json:"runner,omitempty"`
 	// The other writable shares of the VM below path, which are saved as parts of this one.
-	InnerPaths    []string `protobuf:"bytes,4,rep,name=inner_paths,json=innerPaths,proto3" json:"inner_paths,omitempty"`
+	InnerPaths []string `protobuf:"bytes,4,rep,name=inner_paths,json=innerPaths,proto3" json:"inner_paths,omitempty"`
+	// The name of the VM, under which the host knows the file systems of these paths.
+	Vm            string `protobuf:"bytes,2120,opt,name=vm,proto3" json:"vm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +236,13 @@ func (x *HostShare) GetInnerPaths() []string {
 		return x.InnerPaths
 	}
 	return nil
+}
+
+func (x *HostShare) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
 }
 
 // CaptureDisksResponse is first the moment. Then each volume follows with its pieces, in the order of the request.
@@ -633,13 +642,14 @@ const file_blixard_host_v1_capture_proto_rawDesc = "" +
 	"\rCaptureVolume\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12!\n" +
 	"\fparent_token\x18\x02 \x01(\tR\vparentToken\x120\n" +
-	"\x05share\x18\x03 \x01(\v2\x1a.blixard.host.v1.HostShareR\x05share\"l\n" +
+	"\x05share\x18\x03 \x01(\v2\x1a.blixard.host.v1.HostShareR\x05share\"}\n" +
 	"\tHostShare\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
 	"\x06runner\x18\x03 \x01(\tR\x06runner\x12\x1f\n" +
 	"\vinner_paths\x18\x04 \x03(\tR\n" +
-	"innerPaths\"\xfc\x01\n" +
+	"innerPaths\x12\x0f\n" +
+	"\x02vm\x18\xc8\x10 \x01(\tR\x02vm\"\xfc\x01\n" +
 	"\x14CaptureDisksResponse\x128\n" +
 	"\x06moment\x18\x01 \x01(\v2\x1e.blixard.host.v1.CaptureMomentH\x00R\x06moment\x129\n" +
 	"\x06volume\x18\x02 \x01(\v2\x1f.blixard.host.v1.CapturedVolumeH\x00R\x06volume\x126\n" +

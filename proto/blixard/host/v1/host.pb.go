@@ -1252,6 +1252,95 @@ func (*FinishShareResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
+type AcceptShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm            string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptShareRequest) Reset() {
+	*x = AcceptShareRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptShareRequest) ProtoMessage() {}
+
+func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
+func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *AcceptShareRequest) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *AcceptShareRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+type AcceptShareResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptShareResponse) Reset() {
+	*x = AcceptShareResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptShareResponse) ProtoMessage() {}
+
+func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
+func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+}
+
 type MeasureFilesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1260,7 +1349,7 @@ type MeasureFilesRequest struct {
 
 func (x *MeasureFilesRequest) Reset() {
 	*x = MeasureFilesRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1361,7 @@ func (x *MeasureFilesRequest) String() string {
 func (*MeasureFilesRequest) ProtoMessage() {}
 
 func (x *MeasureFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1374,7 @@ func (x *MeasureFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureFilesRequest.ProtoReflect.Descriptor instead.
 func (*MeasureFilesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 type MeasureFilesResponse struct {
@@ -1301,7 +1390,7 @@ type MeasureFilesResponse struct {
 
 func (x *MeasureFilesResponse) Reset() {
 	*x = MeasureFilesResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1402,7 @@ func (x *MeasureFilesResponse) String() string {
 func (*MeasureFilesResponse) ProtoMessage() {}
 
 func (x *MeasureFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1415,7 @@ func (x *MeasureFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureFilesResponse.ProtoReflect.Descriptor instead.
 func (*MeasureFilesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MeasureFilesResponse) GetDiskBytes() uint64 {
@@ -1373,7 +1462,7 @@ type MeasuredFile struct {
 
 func (x *MeasuredFile) Reset() {
 	*x = MeasuredFile{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1474,7 @@ func (x *MeasuredFile) String() string {
 func (*MeasuredFile) ProtoMessage() {}
 
 func (x *MeasuredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1487,7 @@ func (x *MeasuredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasuredFile.ProtoReflect.Descriptor instead.
 func (*MeasuredFile) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MeasuredFile) GetKind() v11.SpaceKind {
@@ -1437,7 +1526,7 @@ type ListOrphanedDisksRequest struct {
 
 func (x *ListOrphanedDisksRequest) Reset() {
 	*x = ListOrphanedDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1538,7 @@ func (x *ListOrphanedDisksRequest) String() string {
 func (*ListOrphanedDisksRequest) ProtoMessage() {}
 
 func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1551,7 @@ func (x *ListOrphanedDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 type ListOrphanedDisksResponse struct {
@@ -1474,7 +1563,7 @@ type ListOrphanedDisksResponse struct {
 
 func (x *ListOrphanedDisksResponse) Reset() {
 	*x = ListOrphanedDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1486,7 +1575,7 @@ func (x *ListOrphanedDisksResponse) String() string {
 func (*ListOrphanedDisksResponse) ProtoMessage() {}
 
 func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1499,7 +1588,7 @@ func (x *ListOrphanedDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOrphanedDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListOrphanedDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListOrphanedDisksResponse) GetDisks() []*v1.OrphanedDisk {
@@ -1518,7 +1607,7 @@ type ReadOrphanedDiskRequest struct {
 
 func (x *ReadOrphanedDiskRequest) Reset() {
 	*x = ReadOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1530,7 +1619,7 @@ func (x *ReadOrphanedDiskRequest) String() string {
 func (*ReadOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *ReadOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1543,7 +1632,7 @@ func (x *ReadOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*ReadOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReadOrphanedDiskRequest) GetId() string {
@@ -1563,7 +1652,7 @@ type AdoptOrphanedDiskRequest struct {
 
 func (x *AdoptOrphanedDiskRequest) Reset() {
 	*x = AdoptOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1575,7 +1664,7 @@ func (x *AdoptOrphanedDiskRequest) String() string {
 func (*AdoptOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1588,7 +1677,7 @@ func (x *AdoptOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AdoptOrphanedDiskRequest) GetId() string {
@@ -1613,7 +1702,7 @@ type AdoptOrphanedDiskResponse struct {
 
 func (x *AdoptOrphanedDiskResponse) Reset() {
 	*x = AdoptOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1625,7 +1714,7 @@ func (x *AdoptOrphanedDiskResponse) String() string {
 func (*AdoptOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *AdoptOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[28]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1638,7 +1727,7 @@ func (x *AdoptOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*AdoptOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 type DeleteOrphanedDiskRequest struct {
@@ -1650,7 +1739,7 @@ type DeleteOrphanedDiskRequest struct {
 
 func (x *DeleteOrphanedDiskRequest) Reset() {
 	*x = DeleteOrphanedDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1751,7 @@ func (x *DeleteOrphanedDiskRequest) String() string {
 func (*DeleteOrphanedDiskRequest) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[29]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1764,7 @@ func (x *DeleteOrphanedDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeleteOrphanedDiskRequest) GetId() string {
@@ -1693,7 +1782,7 @@ type DeleteOrphanedDiskResponse struct {
 
 func (x *DeleteOrphanedDiskResponse) Reset() {
 	*x = DeleteOrphanedDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1705,7 +1794,7 @@ func (x *DeleteOrphanedDiskResponse) String() string {
 func (*DeleteOrphanedDiskResponse) ProtoMessage() {}
 
 func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[30]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1718,7 +1807,7 @@ func (x *DeleteOrphanedDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteOrphanedDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 type ForecastTrashRequest struct {
@@ -1731,7 +1820,7 @@ type ForecastTrashRequest struct {
 
 func (x *ForecastTrashRequest) Reset() {
 	*x = ForecastTrashRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1832,7 @@ func (x *ForecastTrashRequest) String() string {
 func (*ForecastTrashRequest) ProtoMessage() {}
 
 func (x *ForecastTrashRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[31]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1845,7 @@ func (x *ForecastTrashRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastTrashRequest.ProtoReflect.Descriptor instead.
 func (*ForecastTrashRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ForecastTrashRequest) GetVolumes() []*v1.DesiredVolume {
@@ -1776,7 +1865,7 @@ type ForecastTrashResponse struct {
 
 func (x *ForecastTrashResponse) Reset() {
 	*x = ForecastTrashResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1877,7 @@ func (x *ForecastTrashResponse) String() string {
 func (*ForecastTrashResponse) ProtoMessage() {}
 
 func (x *ForecastTrashResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[32]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1890,7 @@ func (x *ForecastTrashResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastTrashResponse.ProtoReflect.Descriptor instead.
 func (*ForecastTrashResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ForecastTrashResponse) GetPurgedUids() []string {
@@ -1822,7 +1911,7 @@ type ReadMovingVolumeRequest struct {
 
 func (x *ReadMovingVolumeRequest) Reset() {
 	*x = ReadMovingVolumeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1923,7 @@ func (x *ReadMovingVolumeRequest) String() string {
 func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
 func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[33]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1936,7 @@ func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadMovingVolumeRequest) GetVmUid() string {
@@ -1880,7 +1969,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1892,7 +1981,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[34]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1905,7 +1994,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -1929,7 +2018,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2030,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[35]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2043,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -2006,7 +2095,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2107,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[36]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2120,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 type ListClosureRequest struct {
@@ -2043,7 +2132,7 @@ type ListClosureRequest struct {
 
 func (x *ListClosureRequest) Reset() {
 	*x = ListClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2055,7 +2144,7 @@ func (x *ListClosureRequest) String() string {
 func (*ListClosureRequest) ProtoMessage() {}
 
 func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[37]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2068,7 +2157,7 @@ func (x *ListClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureRequest.ProtoReflect.Descriptor instead.
 func (*ListClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListClosureRequest) GetStorePath() string {
@@ -2088,7 +2177,7 @@ type ListClosureResponse struct {
 
 func (x *ListClosureResponse) Reset() {
 	*x = ListClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2189,7 @@ func (x *ListClosureResponse) String() string {
 func (*ListClosureResponse) ProtoMessage() {}
 
 func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[38]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2202,7 @@ func (x *ListClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClosureResponse.ProtoReflect.Descriptor instead.
 func (*ListClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListClosureResponse) GetPaths() []string {
@@ -2134,7 +2223,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2235,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[39]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2248,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -2185,7 +2274,7 @@ type FindMissingPathsRequest struct {
 
 func (x *FindMissingPathsRequest) Reset() {
 	*x = FindMissingPathsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2286,7 @@ func (x *FindMissingPathsRequest) String() string {
 func (*FindMissingPathsRequest) ProtoMessage() {}
 
 func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[40]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2299,7 @@ func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FindMissingPathsRequest) GetPaths() []string {
@@ -2229,7 +2318,7 @@ type FindMissingPathsResponse struct {
 
 func (x *FindMissingPathsResponse) Reset() {
 	*x = FindMissingPathsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2241,7 +2330,7 @@ func (x *FindMissingPathsResponse) String() string {
 func (*FindMissingPathsResponse) ProtoMessage() {}
 
 func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[41]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2254,7 +2343,7 @@ func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{41}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FindMissingPathsResponse) GetMissingPaths() []string {
@@ -2278,7 +2367,7 @@ type WriteClosureRequest struct {
 
 func (x *WriteClosureRequest) Reset() {
 	*x = WriteClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2379,7 @@ func (x *WriteClosureRequest) String() string {
 func (*WriteClosureRequest) ProtoMessage() {}
 
 func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[42]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2392,7 @@ func (x *WriteClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureRequest.ProtoReflect.Descriptor instead.
 func (*WriteClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{42}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WriteClosureRequest) GetPart() isWriteClosureRequest_Part {
@@ -2355,7 +2444,7 @@ type WriteClosureResponse struct {
 
 func (x *WriteClosureResponse) Reset() {
 	*x = WriteClosureResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2367,7 +2456,7 @@ func (x *WriteClosureResponse) String() string {
 func (*WriteClosureResponse) ProtoMessage() {}
 
 func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[43]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2380,7 +2469,7 @@ func (x *WriteClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteClosureResponse.ProtoReflect.Descriptor instead.
 func (*WriteClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{43}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
 }
 
 type EvaluateFlakeRequest struct {
@@ -2392,7 +2481,7 @@ type EvaluateFlakeRequest struct {
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2404,7 +2493,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[44]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2417,7 +2506,7 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{44}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *EvaluateFlakeRequest) GetRequest() *v11.EvaluateFlakeRequest {
@@ -2436,7 +2525,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2537,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[45]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2550,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{45}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -2480,7 +2569,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2581,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[46]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2594,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{46}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -2525,7 +2614,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2626,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[47]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2639,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{47}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -2570,7 +2659,7 @@ type GetVMSecretRequest struct {
 
 func (x *GetVMSecretRequest) Reset() {
 	*x = GetVMSecretRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2671,7 @@ func (x *GetVMSecretRequest) String() string {
 func (*GetVMSecretRequest) ProtoMessage() {}
 
 func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[48]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2684,7 @@ func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
 func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{48}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetVMSecretRequest) GetVmUid() string {
@@ -2621,7 +2710,7 @@ type GetVMSecretResponse struct {
 
 func (x *GetVMSecretResponse) Reset() {
 	*x = GetVMSecretResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2722,7 @@ func (x *GetVMSecretResponse) String() string {
 func (*GetVMSecretResponse) ProtoMessage() {}
 
 func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[49]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2735,7 @@ func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
 func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{49}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetVMSecretResponse) GetValue() []byte {
@@ -2666,7 +2755,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2767,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[50]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2780,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{50}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -2718,7 +2807,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2730,7 +2819,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[51]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2743,7 +2832,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{51}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -2762,7 +2851,7 @@ type ReadProfileRequest struct {
 
 func (x *ReadProfileRequest) Reset() {
 	*x = ReadProfileRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2863,7 @@ func (x *ReadProfileRequest) String() string {
 func (*ReadProfileRequest) ProtoMessage() {}
 
 func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[52]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2876,7 @@ func (x *ReadProfileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadProfileRequest.ProtoReflect.Descriptor instead.
 func (*ReadProfileRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{52}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReadProfileRequest) GetRequest() *v11.ProfileNodeRequest {
@@ -2809,7 +2898,7 @@ type ReadStatsHistoryRequest struct {
 
 func (x *ReadStatsHistoryRequest) Reset() {
 	*x = ReadStatsHistoryRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2821,7 +2910,7 @@ func (x *ReadStatsHistoryRequest) String() string {
 func (*ReadStatsHistoryRequest) ProtoMessage() {}
 
 func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[53]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2834,7 +2923,7 @@ func (x *ReadStatsHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{53}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReadStatsHistoryRequest) GetVmUid() string {
@@ -2860,7 +2949,7 @@ type ReadStatsHistoryResponse struct {
 
 func (x *ReadStatsHistoryResponse) Reset() {
 	*x = ReadStatsHistoryResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[54]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +2961,7 @@ func (x *ReadStatsHistoryResponse) String() string {
 func (*ReadStatsHistoryResponse) ProtoMessage() {}
 
 func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[54]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +2974,7 @@ func (x *ReadStatsHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStatsHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadStatsHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{54}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReadStatsHistoryResponse) GetHistory() *v11.StatsHistory {
@@ -2907,7 +2996,7 @@ type ConfirmRevocationsRequest struct {
 
 func (x *ConfirmRevocationsRequest) Reset() {
 	*x = ConfirmRevocationsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[55]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2919,7 +3008,7 @@ func (x *ConfirmRevocationsRequest) String() string {
 func (*ConfirmRevocationsRequest) ProtoMessage() {}
 
 func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[55]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2932,7 +3021,7 @@ func (x *ConfirmRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{55}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ConfirmRevocationsRequest) GetCaFingerprint() string {
@@ -2957,7 +3046,7 @@ type ConfirmRevocationsResponse struct {
 
 func (x *ConfirmRevocationsResponse) Reset() {
 	*x = ConfirmRevocationsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[56]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3058,7 @@ func (x *ConfirmRevocationsResponse) String() string {
 func (*ConfirmRevocationsResponse) ProtoMessage() {}
 
 func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[56]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3071,7 @@ func (x *ConfirmRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{56}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{58}
 }
 
 type InspectImportRequest struct {
@@ -2992,15 +3081,17 @@ type InspectImportRequest struct {
 	// The VM whose processes may have files open; empty: none.
 	VmUid string `protobuf:"bytes,2,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	// A relative path is in this directory of a take-over, or else in the directory volume with this uid.
-	TakeOver      string `protobuf:"bytes,3,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
-	DirectoryUid  string `protobuf:"bytes,4,opt,name=directory_uid,json=directoryUid,proto3" json:"directory_uid,omitempty"`
+	TakeOver     string `protobuf:"bytes,3,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	DirectoryUid string `protobuf:"bytes,4,opt,name=directory_uid,json=directoryUid,proto3" json:"directory_uid,omitempty"`
+	// The name of the VM, if it exists and the host is newer than release 0.1.0.
+	Vm            string `protobuf:"bytes,2120,opt,name=vm,proto3" json:"vm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[57]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3103,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[57]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3116,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{57}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *InspectImportRequest) GetPath() string {
@@ -3056,6 +3147,13 @@ func (x *InspectImportRequest) GetDirectoryUid() string {
 	return ""
 }
 
+func (x *InspectImportRequest) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
 type InspectImportResponse struct {
 	state         protoimpl.MessageState     `protogen:"open.v1"`
 	State         *v11.InspectImportResponse `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
@@ -3065,7 +3163,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[58]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3077,7 +3175,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[58]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3090,7 +3188,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{58}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *InspectImportResponse) GetState() *v11.InspectImportResponse {
@@ -3190,7 +3288,11 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x06staged\x18\x01 \x01(\v2\x1c.blixard.host.v1.StagedShareR\x06staged\x12\x1f\n" +
 	"\vkept_suffix\x18\x02 \x01(\tR\n" +
 	"keptSuffix\"\x15\n" +
-	"\x13FinishShareResponse\"\x15\n" +
+	"\x13FinishShareResponse\"8\n" +
+	"\x12AcceptShareRequest\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\"\x15\n" +
+	"\x13AcceptShareResponse\"\x15\n" +
 	"\x13MeasureFilesRequest\"\xa3\x01\n" +
 	"\x14MeasureFilesResponse\x12\x1d\n" +
 	"\n" +
@@ -3284,14 +3386,15 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x19ConfirmRevocationsRequest\x12%\n" +
 	"\x0eca_fingerprint\x18\x01 \x01(\tR\rcaFingerprint\x12)\n" +
 	"\x10network_revision\x18\x02 \x01(\x04R\x0fnetworkRevision\"\x1c\n" +
-	"\x1aConfirmRevocationsResponse\"\x83\x01\n" +
+	"\x1aConfirmRevocationsResponse\"\x94\x01\n" +
 	"\x14InspectImportRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x15\n" +
 	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\x12\x1b\n" +
 	"\ttake_over\x18\x03 \x01(\tR\btakeOver\x12#\n" +
-	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\"P\n" +
+	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\x12\x0f\n" +
+	"\x02vm\x18\xc8\x10 \x01(\tR\x02vm\"P\n" +
 	"\x15InspectImportResponse\x127\n" +
-	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\x83\x17\n" +
+	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xdd\x17\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
@@ -3302,7 +3405,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
 	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12`\n" +
 	"\fInspectShare\x12$.blixard.host.v1.InspectShareRequest\x1a%.blixard.host.v1.InspectShareResponse\"\x03\x90\x02\x01\x12X\n" +
-	"\vFinishShare\x12#.blixard.host.v1.FinishShareRequest\x1a$.blixard.host.v1.FinishShareResponse\x12o\n" +
+	"\vFinishShare\x12#.blixard.host.v1.FinishShareRequest\x1a$.blixard.host.v1.FinishShareResponse\x12X\n" +
+	"\vAcceptShare\x12#.blixard.host.v1.AcceptShareRequest\x1a$.blixard.host.v1.AcceptShareResponse\x12o\n" +
 	"\x11ListOrphanedDisks\x12).blixard.host.v1.ListOrphanedDisksRequest\x1a*.blixard.host.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12a\n" +
 	"\x10ReadOrphanedDisk\x12(.blixard.host.v1.ReadOrphanedDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12j\n" +
 	"\x11AdoptOrphanedDisk\x12).blixard.host.v1.AdoptOrphanedDiskRequest\x1a*.blixard.host.v1.AdoptOrphanedDiskResponse\x12m\n" +
@@ -3338,7 +3442,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -3361,156 +3465,160 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*InspectShareResponse)(nil),       // 18: blixard.host.v1.InspectShareResponse
 	(*FinishShareRequest)(nil),         // 19: blixard.host.v1.FinishShareRequest
 	(*FinishShareResponse)(nil),        // 20: blixard.host.v1.FinishShareResponse
-	(*MeasureFilesRequest)(nil),        // 21: blixard.host.v1.MeasureFilesRequest
-	(*MeasureFilesResponse)(nil),       // 22: blixard.host.v1.MeasureFilesResponse
-	(*MeasuredFile)(nil),               // 23: blixard.host.v1.MeasuredFile
-	(*ListOrphanedDisksRequest)(nil),   // 24: blixard.host.v1.ListOrphanedDisksRequest
-	(*ListOrphanedDisksResponse)(nil),  // 25: blixard.host.v1.ListOrphanedDisksResponse
-	(*ReadOrphanedDiskRequest)(nil),    // 26: blixard.host.v1.ReadOrphanedDiskRequest
-	(*AdoptOrphanedDiskRequest)(nil),   // 27: blixard.host.v1.AdoptOrphanedDiskRequest
-	(*AdoptOrphanedDiskResponse)(nil),  // 28: blixard.host.v1.AdoptOrphanedDiskResponse
-	(*DeleteOrphanedDiskRequest)(nil),  // 29: blixard.host.v1.DeleteOrphanedDiskRequest
-	(*DeleteOrphanedDiskResponse)(nil), // 30: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ForecastTrashRequest)(nil),       // 31: blixard.host.v1.ForecastTrashRequest
-	(*ForecastTrashResponse)(nil),      // 32: blixard.host.v1.ForecastTrashResponse
-	(*ReadMovingVolumeRequest)(nil),    // 33: blixard.host.v1.ReadMovingVolumeRequest
-	(*ReadArtifactRequest)(nil),        // 34: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),       // 35: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),      // 36: blixard.host.v1.WriteArtifactResponse
-	(*ListClosureRequest)(nil),         // 37: blixard.host.v1.ListClosureRequest
-	(*ListClosureResponse)(nil),        // 38: blixard.host.v1.ListClosureResponse
-	(*ReadClosureRequest)(nil),         // 39: blixard.host.v1.ReadClosureRequest
-	(*FindMissingPathsRequest)(nil),    // 40: blixard.host.v1.FindMissingPathsRequest
-	(*FindMissingPathsResponse)(nil),   // 41: blixard.host.v1.FindMissingPathsResponse
-	(*WriteClosureRequest)(nil),        // 42: blixard.host.v1.WriteClosureRequest
-	(*WriteClosureResponse)(nil),       // 43: blixard.host.v1.WriteClosureResponse
-	(*EvaluateFlakeRequest)(nil),       // 44: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),      // 45: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),          // 46: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),         // 47: blixard.host.v1.GetHostKeyResponse
-	(*GetVMSecretRequest)(nil),         // 48: blixard.host.v1.GetVMSecretRequest
-	(*GetVMSecretResponse)(nil),        // 49: blixard.host.v1.GetVMSecretResponse
-	(*MergeKeyringsRequest)(nil),       // 50: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),      // 51: blixard.host.v1.MergeKeyringsResponse
-	(*ReadProfileRequest)(nil),         // 52: blixard.host.v1.ReadProfileRequest
-	(*ReadStatsHistoryRequest)(nil),    // 53: blixard.host.v1.ReadStatsHistoryRequest
-	(*ReadStatsHistoryResponse)(nil),   // 54: blixard.host.v1.ReadStatsHistoryResponse
-	(*ConfirmRevocationsRequest)(nil),  // 55: blixard.host.v1.ConfirmRevocationsRequest
-	(*ConfirmRevocationsResponse)(nil), // 56: blixard.host.v1.ConfirmRevocationsResponse
-	(*InspectImportRequest)(nil),       // 57: blixard.host.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),      // 58: blixard.host.v1.InspectImportResponse
-	nil,                                // 59: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	nil,                                // 60: blixard.host.v1.ReadConditionResponse.VolumesEntry
-	(*v1.Incarnation)(nil),             // 61: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 62: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 63: blixard.log.v1.VolumeData
-	(*HostShare)(nil),                  // 64: blixard.host.v1.HostShare
-	(v11.SpaceKind)(0),                 // 65: blixard.v1.SpaceKind
-	(*v1.OrphanedDisk)(nil),            // 66: blixard.log.v1.OrphanedDisk
-	(*v1.DesiredVolume)(nil),           // 67: blixard.log.v1.DesiredVolume
-	(*v11.ImageRef)(nil),               // 68: blixard.v1.ImageRef
-	(*v11.EvaluateFlakeRequest)(nil),   // 69: blixard.v1.EvaluateFlakeRequest
-	(*v11.EvaluateFlakeResponse)(nil),  // 70: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 71: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 72: blixard.v1.StatsHistory
-	(*v11.InspectImportResponse)(nil),  // 73: blixard.v1.InspectImportResponse
-	(*v11.DomainStatus)(nil),           // 74: blixard.v1.DomainStatus
-	(*v11.VolumeContent)(nil),          // 75: blixard.v1.VolumeContent
-	(*CaptureDisksRequest)(nil),        // 76: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 77: blixard.host.v1.CaptureDisksResponse
+	(*AcceptShareRequest)(nil),         // 21: blixard.host.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),        // 22: blixard.host.v1.AcceptShareResponse
+	(*MeasureFilesRequest)(nil),        // 23: blixard.host.v1.MeasureFilesRequest
+	(*MeasureFilesResponse)(nil),       // 24: blixard.host.v1.MeasureFilesResponse
+	(*MeasuredFile)(nil),               // 25: blixard.host.v1.MeasuredFile
+	(*ListOrphanedDisksRequest)(nil),   // 26: blixard.host.v1.ListOrphanedDisksRequest
+	(*ListOrphanedDisksResponse)(nil),  // 27: blixard.host.v1.ListOrphanedDisksResponse
+	(*ReadOrphanedDiskRequest)(nil),    // 28: blixard.host.v1.ReadOrphanedDiskRequest
+	(*AdoptOrphanedDiskRequest)(nil),   // 29: blixard.host.v1.AdoptOrphanedDiskRequest
+	(*AdoptOrphanedDiskResponse)(nil),  // 30: blixard.host.v1.AdoptOrphanedDiskResponse
+	(*DeleteOrphanedDiskRequest)(nil),  // 31: blixard.host.v1.DeleteOrphanedDiskRequest
+	(*DeleteOrphanedDiskResponse)(nil), // 32: blixard.host.v1.DeleteOrphanedDiskResponse
+	(*ForecastTrashRequest)(nil),       // 33: blixard.host.v1.ForecastTrashRequest
+	(*ForecastTrashResponse)(nil),      // 34: blixard.host.v1.ForecastTrashResponse
+	(*ReadMovingVolumeRequest)(nil),    // 35: blixard.host.v1.ReadMovingVolumeRequest
+	(*ReadArtifactRequest)(nil),        // 36: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),       // 37: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),      // 38: blixard.host.v1.WriteArtifactResponse
+	(*ListClosureRequest)(nil),         // 39: blixard.host.v1.ListClosureRequest
+	(*ListClosureResponse)(nil),        // 40: blixard.host.v1.ListClosureResponse
+	(*ReadClosureRequest)(nil),         // 41: blixard.host.v1.ReadClosureRequest
+	(*FindMissingPathsRequest)(nil),    // 42: blixard.host.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil),   // 43: blixard.host.v1.FindMissingPathsResponse
+	(*WriteClosureRequest)(nil),        // 44: blixard.host.v1.WriteClosureRequest
+	(*WriteClosureResponse)(nil),       // 45: blixard.host.v1.WriteClosureResponse
+	(*EvaluateFlakeRequest)(nil),       // 46: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),      // 47: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),          // 48: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),         // 49: blixard.host.v1.GetHostKeyResponse
+	(*GetVMSecretRequest)(nil),         // 50: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),        // 51: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),       // 52: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),      // 53: blixard.host.v1.MergeKeyringsResponse
+	(*ReadProfileRequest)(nil),         // 54: blixard.host.v1.ReadProfileRequest
+	(*ReadStatsHistoryRequest)(nil),    // 55: blixard.host.v1.ReadStatsHistoryRequest
+	(*ReadStatsHistoryResponse)(nil),   // 56: blixard.host.v1.ReadStatsHistoryResponse
+	(*ConfirmRevocationsRequest)(nil),  // 57: blixard.host.v1.ConfirmRevocationsRequest
+	(*ConfirmRevocationsResponse)(nil), // 58: blixard.host.v1.ConfirmRevocationsResponse
+	(*InspectImportRequest)(nil),       // 59: blixard.host.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),      // 60: blixard.host.v1.InspectImportResponse
+	nil,                                // 61: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	nil,                                // 62: blixard.host.v1.ReadConditionResponse.VolumesEntry
+	(*v1.Incarnation)(nil),             // 63: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 64: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 65: blixard.log.v1.VolumeData
+	(*HostShare)(nil),                  // 66: blixard.host.v1.HostShare
+	(v11.SpaceKind)(0),                 // 67: blixard.v1.SpaceKind
+	(*v1.OrphanedDisk)(nil),            // 68: blixard.log.v1.OrphanedDisk
+	(*v1.DesiredVolume)(nil),           // 69: blixard.log.v1.DesiredVolume
+	(*v11.ImageRef)(nil),               // 70: blixard.v1.ImageRef
+	(*v11.EvaluateFlakeRequest)(nil),   // 71: blixard.v1.EvaluateFlakeRequest
+	(*v11.EvaluateFlakeResponse)(nil),  // 72: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 73: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 74: blixard.v1.StatsHistory
+	(*v11.InspectImportResponse)(nil),  // 75: blixard.v1.InspectImportResponse
+	(*v11.DomainStatus)(nil),           // 76: blixard.v1.DomainStatus
+	(*v11.VolumeContent)(nil),          // 77: blixard.v1.VolumeContent
+	(*CaptureDisksRequest)(nil),        // 78: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 79: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	61, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	63, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	61, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	62, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	59, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	60, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
-	62, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	63, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	63, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	63, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	64, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	61, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	62, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
+	64, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	65, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	65, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
 	16, // 10: blixard.host.v1.WriteDiskRequest.share:type_name -> blixard.host.v1.StagedShare
-	64, // 11: blixard.host.v1.StagedShare.share:type_name -> blixard.host.v1.HostShare
-	64, // 12: blixard.host.v1.InspectShareRequest.share:type_name -> blixard.host.v1.HostShare
+	66, // 11: blixard.host.v1.StagedShare.share:type_name -> blixard.host.v1.HostShare
+	66, // 12: blixard.host.v1.InspectShareRequest.share:type_name -> blixard.host.v1.HostShare
 	16, // 13: blixard.host.v1.FinishShareRequest.staged:type_name -> blixard.host.v1.StagedShare
-	23, // 14: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
-	65, // 15: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
-	66, // 16: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	67, // 17: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
-	68, // 18: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	69, // 19: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
-	70, // 20: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	71, // 21: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	62, // 22: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	72, // 23: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	73, // 24: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
-	74, // 25: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
-	75, // 26: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
+	25, // 14: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
+	67, // 15: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
+	68, // 16: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	69, // 17: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
+	70, // 18: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	71, // 19: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
+	72, // 20: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	73, // 21: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	64, // 22: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	74, // 23: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	75, // 24: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
+	76, // 25: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	77, // 26: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
 	1,  // 27: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
 	2,  // 28: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
 	5,  // 29: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
 	8,  // 30: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
 	10, // 31: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
 	12, // 32: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	76, // 33: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	78, // 33: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
 	14, // 34: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
 	17, // 35: blixard.host.v1.HostService.InspectShare:input_type -> blixard.host.v1.InspectShareRequest
 	19, // 36: blixard.host.v1.HostService.FinishShare:input_type -> blixard.host.v1.FinishShareRequest
-	24, // 37: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	26, // 38: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
-	27, // 39: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
-	29, // 40: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	31, // 41: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
-	21, // 42: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
-	57, // 43: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
-	33, // 44: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	34, // 45: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	35, // 46: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	37, // 47: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
-	39, // 48: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	40, // 49: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
-	42, // 50: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
-	44, // 51: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	46, // 52: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	48, // 53: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	50, // 54: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	55, // 55: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
-	52, // 56: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	53, // 57: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 58: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 59: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 60: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 61: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 62: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
-	13, // 63: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	77, // 64: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	15, // 65: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	18, // 66: blixard.host.v1.HostService.InspectShare:output_type -> blixard.host.v1.InspectShareResponse
-	20, // 67: blixard.host.v1.HostService.FinishShare:output_type -> blixard.host.v1.FinishShareResponse
-	25, // 68: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	13, // 69: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	28, // 70: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	30, // 71: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	32, // 72: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
-	22, // 73: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
-	58, // 74: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
-	0,  // 75: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 76: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	36, // 77: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	38, // 78: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
-	0,  // 79: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	41, // 80: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
-	43, // 81: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
-	45, // 82: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	47, // 83: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	49, // 84: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	51, // 85: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	56, // 86: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
-	0,  // 87: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	54, // 88: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	58, // [58:89] is the sub-list for method output_type
-	27, // [27:58] is the sub-list for method input_type
+	21, // 37: blixard.host.v1.HostService.AcceptShare:input_type -> blixard.host.v1.AcceptShareRequest
+	26, // 38: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	28, // 39: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
+	29, // 40: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
+	31, // 41: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	33, // 42: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
+	23, // 43: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
+	59, // 44: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
+	35, // 45: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	36, // 46: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	37, // 47: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	39, // 48: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
+	41, // 49: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	42, // 50: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
+	44, // 51: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
+	46, // 52: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	48, // 53: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	50, // 54: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	52, // 55: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	57, // 56: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	54, // 57: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	55, // 58: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 59: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 60: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 61: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 62: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 63: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
+	13, // 64: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	79, // 65: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	15, // 66: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	18, // 67: blixard.host.v1.HostService.InspectShare:output_type -> blixard.host.v1.InspectShareResponse
+	20, // 68: blixard.host.v1.HostService.FinishShare:output_type -> blixard.host.v1.FinishShareResponse
+	22, // 69: blixard.host.v1.HostService.AcceptShare:output_type -> blixard.host.v1.AcceptShareResponse
+	27, // 70: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	13, // 71: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	30, // 72: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	32, // 73: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	34, // 74: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
+	24, // 75: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
+	60, // 76: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
+	0,  // 77: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 78: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	38, // 79: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	40, // 80: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
+	0,  // 81: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	43, // 82: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
+	45, // 83: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
+	47, // 84: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	49, // 85: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	51, // 86: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	53, // 87: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	58, // 88: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 89: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	56, // 90: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	59, // [59:91] is the sub-list for method output_type
+	27, // [27:59] is the sub-list for method input_type
 	27, // [27:27] is the sub-list for extension type_name
 	27, // [27:27] is the sub-list for extension extendee
 	0,  // [0:27] is the sub-list for field type_name
@@ -3528,11 +3636,11 @@ func file_blixard_host_v1_host_proto_init() {
 		(*WriteDiskRequest_Commit)(nil),
 		(*WriteDiskRequest_Share)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[35].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[37].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[42].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[44].OneofWrappers = []any{
 		(*WriteClosureRequest_StorePath)(nil),
 		(*WriteClosureRequest_Data)(nil),
 	}
@@ -3542,7 +3650,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   61,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

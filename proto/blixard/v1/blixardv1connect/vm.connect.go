@@ -76,6 +76,8 @@ const (
 	VMServicePlanVMsProcedure = "/blixard.v1.VMService/PlanVMs"
 	// VMServiceInspectImportProcedure is the fully-qualified name of the VMService's InspectImport RPC.
 	VMServiceInspectImportProcedure = "/blixard.v1.VMService/InspectImport"
+	// VMServiceAcceptShareProcedure is the fully-qualified name of the VMService's AcceptShare RPC.
+	VMServiceAcceptShareProcedure = "/blixard.v1.VMService/AcceptShare"
 	// VMServiceStreamVMLogsProcedure is the fully-qualified name of the VMService's StreamVMLogs RPC.
 	VMServiceStreamVMLogsProcedure = "/blixard.v1.VMService/StreamVMLogs"
 )
@@ -129,6 +131,9 @@ type VMServiceClient interface {
 	// InspectImport has a host measure and check a share or an image that is to become a disk. It changes nothing.
 	// FAILED_PRECONDITION: the path can't be imported.
 	InspectImport(context.Context, *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error)
+	// AcceptShare lets a VM and its backups use a share or an image in the file system that has the path now.
+	// FAILED_PRECONDITION: the VM has no such path, or no host.
+	AcceptShare(context.Context, *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
 	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error)
 }
@@ -270,6 +275,13 @@ func NewVMServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...c
 			connect.WithSchema(vMServiceMethods.ByName("InspectImport")),
 			connect.WithClientOptions(opts...),
 		),
+		acceptShare: connect.NewClient[v1.AcceptShareRequest, v1.AcceptShareResponse](
+			httpClient,
+			baseURL+VMServiceAcceptShareProcedure,
+			connect.WithSchema(vMServiceMethods.ByName("AcceptShare")),
+			connect.WithIdempotency(connect.IdempotencyIdempotent),
+			connect.WithClientOptions(opts...),
+		),
 		streamVMLogs: connect.NewClient[v1.StreamVMLogsRequest, v1.StreamVMLogsResponse](
 			httpClient,
 			baseURL+VMServiceStreamVMLogsProcedure,
@@ -301,6 +313,7 @@ type vMServiceClient struct {
 	explainVM         *connect.Client[v1.ExplainVMRequest, v1.ExplainVMResponse]
 	planVMs           *connect.Client[v1.PlanVMsRequest, v1.PlanVMsResponse]
 	inspectImport     *connect.Client[v1.InspectImportRequest, v1.InspectImportResponse]
+	acceptShare       *connect.Client[v1.AcceptShareRequest, v1.AcceptShareResponse]
 	streamVMLogs      *connect.Client[v1.StreamVMLogsRequest, v1.StreamVMLogsResponse]
 }
 
@@ -480,6 +493,15 @@ func (c *vMServiceClient) InspectImport(ctx context.Context, req *v1.InspectImpo
 	return c.inspectImport.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// AcceptShare calls blixard.v1.VMService.AcceptShare.
+func (c *vMServiceClient) AcceptShare(ctx context.Context, req *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error) {
+	response, err := c.acceptShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // StreamVMLogs calls blixard.v1.VMService.StreamVMLogs.
 func (c *vMServiceClient) StreamVMLogs(ctx context.Context, req *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error) {
 	return c.streamVMLogs.CallServerStream(ctx, connect.NewRequest(req))
@@ -534,6 +556,9 @@ type VMServiceHandler interface {
 	// InspectImport has a host measure and check a share or an image that is to become a disk. It changes nothing.
 	// FAILED_PRECONDITION: the path can't be imported.
 	InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error
+	// AcceptShare lets a VM and its backups use a share or an image in the file system that has the path now.
+	// FAILED_PRECONDITION: the VM has no such path, or no host.
+	AcceptShare(context.Context, *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
 	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error
 }
@@ -671,6 +696,13 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 		connect.WithSchema(vMServiceMethods.ByName("InspectImport")),
 		connect.WithHandlerOptions(opts...),
 	)
+	vMServiceAcceptShareHandler := connect.NewUnaryHandlerSimple(
+		VMServiceAcceptShareProcedure,
+		svc.AcceptShare,
+		connect.WithSchema(vMServiceMethods.ByName("AcceptShare")),
+		connect.WithIdempotency(connect.IdempotencyIdempotent),
+		connect.WithHandlerOptions(opts...),
+	)
 	vMServiceStreamVMLogsHandler := connect.NewServerStreamHandlerSimple(
 		VMServiceStreamVMLogsProcedure,
 		svc.StreamVMLogs,
@@ -719,6 +751,8 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 			vMServicePlanVMsHandler.ServeHTTP(w, r)
 		case VMServiceInspectImportProcedure:
 			vMServiceInspectImportHandler.ServeHTTP(w, r)
+		case VMServiceAcceptShareProcedure:
+			vMServiceAcceptShareHandler.ServeHTTP(w, r)
 		case VMServiceStreamVMLogsProcedure:
 			vMServiceStreamVMLogsHandler.ServeHTTP(w, r)
 		default:
@@ -808,6 +842,10 @@ func (UnimplementedVMServiceHandler) PlanVMs(context.Context, *v1.PlanVMsRequest
 
 func (UnimplementedVMServiceHandler) InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.InspectImport is not implemented"))
+}
+
+func (UnimplementedVMServiceHandler) AcceptShare(context.Context, *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.AcceptShare is not implemented"))
 }
 
 func (UnimplementedVMServiceHandler) StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error {

@@ -57,6 +57,8 @@ const (
 	HostServiceInspectShareProcedure = "/blixard.host.v1.HostService/InspectShare"
 	// HostServiceFinishShareProcedure is the fully-qualified name of the HostService's FinishShare RPC.
 	HostServiceFinishShareProcedure = "/blixard.host.v1.HostService/FinishShare"
+	// HostServiceAcceptShareProcedure is the fully-qualified name of the HostService's AcceptShare RPC.
+	HostServiceAcceptShareProcedure = "/blixard.host.v1.HostService/AcceptShare"
 	// HostServiceListOrphanedDisksProcedure is the fully-qualified name of the HostService's
 	// ListOrphanedDisks RPC.
 	HostServiceListOrphanedDisksProcedure = "/blixard.host.v1.HostService/ListOrphanedDisks"
@@ -139,6 +141,8 @@ type HostServiceClient interface {
 	InspectShare(context.Context, *v1.InspectShareRequest) (*v1.InspectShareResponse, error)
 	// FinishShare puts the staged data of a share in its place, or deletes them.
 	FinishShare(context.Context, *v1.FinishShareRequest) (*v1.FinishShareResponse, error)
+	// AcceptShare makes the present file system of a path the one that a VM expects.
+	AcceptShare(context.Context, *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
 	// ReadOrphanedDisk streams the content of an orphaned or deleted disk, which then no longer expires.
@@ -261,6 +265,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+HostServiceFinishShareProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("FinishShare")),
+			connect.WithClientOptions(opts...),
+		),
+		acceptShare: connect.NewClient[v1.AcceptShareRequest, v1.AcceptShareResponse](
+			httpClient,
+			baseURL+HostServiceAcceptShareProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("AcceptShare")),
 			connect.WithClientOptions(opts...),
 		),
 		listOrphanedDisks: connect.NewClient[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse](
@@ -409,6 +419,7 @@ type hostServiceClient struct {
 	writeDisk          *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
 	inspectShare       *connect.Client[v1.InspectShareRequest, v1.InspectShareResponse]
 	finishShare        *connect.Client[v1.FinishShareRequest, v1.FinishShareResponse]
+	acceptShare        *connect.Client[v1.AcceptShareRequest, v1.AcceptShareResponse]
 	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
 	readOrphanedDisk   *connect.Client[v1.ReadOrphanedDiskRequest, v1.ReadDiskResponse]
 	adoptOrphanedDisk  *connect.Client[v1.AdoptOrphanedDiskRequest, v1.AdoptOrphanedDiskResponse]
@@ -500,6 +511,15 @@ func (c *hostServiceClient) InspectShare(ctx context.Context, req *v1.InspectSha
 // FinishShare calls blixard.host.v1.HostService.FinishShare.
 func (c *hostServiceClient) FinishShare(ctx context.Context, req *v1.FinishShareRequest) (*v1.FinishShareResponse, error) {
 	response, err := c.finishShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// AcceptShare calls blixard.host.v1.HostService.AcceptShare.
+func (c *hostServiceClient) AcceptShare(ctx context.Context, req *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error) {
+	response, err := c.acceptShare.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -677,6 +697,8 @@ type HostServiceHandler interface {
 	InspectShare(context.Context, *v1.InspectShareRequest) (*v1.InspectShareResponse, error)
 	// FinishShare puts the staged data of a share in its place, or deletes them.
 	FinishShare(context.Context, *v1.FinishShareRequest) (*v1.FinishShareResponse, error)
+	// AcceptShare makes the present file system of a path the one that a VM expects.
+	AcceptShare(context.Context, *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error)
 	// ListOrphanedDisks lists the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error)
 	// ReadOrphanedDisk streams the content of an orphaned or deleted disk, which then no longer expires.
@@ -795,6 +817,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceFinishShareProcedure,
 		svc.FinishShare,
 		connect.WithSchema(hostServiceMethods.ByName("FinishShare")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceAcceptShareHandler := connect.NewUnaryHandlerSimple(
+		HostServiceAcceptShareProcedure,
+		svc.AcceptShare,
+		connect.WithSchema(hostServiceMethods.ByName("AcceptShare")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceListOrphanedDisksHandler := connect.NewUnaryHandlerSimple(
@@ -950,6 +978,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceInspectShareHandler.ServeHTTP(w, r)
 		case HostServiceFinishShareProcedure:
 			hostServiceFinishShareHandler.ServeHTTP(w, r)
+		case HostServiceAcceptShareProcedure:
+			hostServiceAcceptShareHandler.ServeHTTP(w, r)
 		case HostServiceListOrphanedDisksProcedure:
 			hostServiceListOrphanedDisksHandler.ServeHTTP(w, r)
 		case HostServiceReadOrphanedDiskProcedure:
@@ -1039,6 +1069,10 @@ func (UnimplementedHostServiceHandler) InspectShare(context.Context, *v1.Inspect
 
 func (UnimplementedHostServiceHandler) FinishShare(context.Context, *v1.FinishShareRequest) (*v1.FinishShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.FinishShare is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) AcceptShare(context.Context, *v1.AcceptShareRequest) (*v1.AcceptShareResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.AcceptShare is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ListOrphanedDisks(context.Context, *v1.ListOrphanedDisksRequest) (*v1.ListOrphanedDisksResponse, error) {

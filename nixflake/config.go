@@ -34,6 +34,10 @@ type Config struct {
 	SharesStore       bool     `json:"shares_store"`
 	WithoutPreStart   bool     `json:"without_pre_start"` // for the FlakeVM; the cluster doesn't store it
 
+	// These are also only for the FlakeVM.
+	GuestInterfaces []*blixardv1.GuestInterface `json:"guest_interfaces"`
+	StaticAddresses []string                    `json:"static_addresses"`
+
 	Activation *blixardv1.MicrovmActivation `json:"activation"`
 }
 

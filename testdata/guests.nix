@@ -157,6 +157,30 @@ let
       "the interface keeps its name" = lib.hasInfix "Name=enp0s7" config.systemd.network.units."98-blixard-interface-name.link".text or "";
     };
 
+    # This guest reads the option from which its runner loses the tap, and has a line for the host's bridge.
+    moved-tap.movedTaps = [ "vm-demo" "vm-b" ];
+    moved-tap.module = { config, ... }: {
+      microvm.interfaces = [ tap { type = "bridge"; id = "vm-b"; mac = "02:00:00:00:00:02"; bridge = "br0"; } ];
+      microvm.binScripts.tap-up = lib.mkAfter "ip link set ${(lib.head config.microvm.interfaces).id} master inner";
+      systemd.network.networks.lan = { matchConfig.MACAddress = (lib.head config.microvm.interfaces).mac; address = [ "10.9.0.2/24" ]; };
+      systemd.network.networks.other.addresses = [ { Address = "fd00::2/64"; } ];
+      networking.interfaces.eth1.ipv4.addresses = [ { address = "10.8.0.2"; prefixLength = 24; } ];
+    };
+    moved-tap.facts = config: script: {
+      "the runner has no interface" = ! lib.hasInfix "-netdev" script;
+      "the runner creates no tap" = ! config.microvm.binScripts ? tap-up;
+    };
+
+    ingress.ingress = { mac = "02:00:00:00:00:09"; cidr = "10.210.0.0/16"; };
+    ingress.module = { microvm.interfaces = [ tap ]; systemd.network.networks."10-lan".matchConfig.Type = "ether"; };
+    ingress.facts = config: _: {
+      "the first file configures the added interface" =
+        lib.head (lib.filter (lib.hasSuffix ".network") (lib.attrNames config.systemd.network.units)) == "00-blixard-ingress.network";
+      "answers have their own table" = lib.hasInfix "From=10.210.0.0/16" config.systemd.network.units."00-blixard-ingress.network".text;
+    };
+
+    pin-moved.movedTaps = [ "vm-demo" ];
+    pin-moved.module.microvm.interfaces = [ tap (tap // { id = "vm-kept"; mac = "02:00:00:00:00:02"; }) ];
     pin-qemu.module = { imports = [ forced ]; microvm.interfaces = [ tap ]; };
     pin-firecracker.module = { imports = [ forced ]; microvm = { hypervisor = "firecracker"; interfaces = [ tap ]; }; };
     pin-cloud-hypervisor.imports = [ { path = "/srv/var"; image = "var.img"; } ];
@@ -216,7 +240,12 @@ let
     modules = [ "${microvm}/nixos-modules/microvm" { system.stateVersion = "25.11"; } cases.${name}.module ] ++ lib.optional (! isPin) inspection;
   };
   isPin = lib.hasPrefix "pin-" name;
-  vm = import "${modules}/guest.nix" { inherit name imports; configuration = guest; };
+  vm = import "${modules}/guest.nix" {
+    inherit name imports;
+    configuration = guest;
+    movedTaps = cases.${name}.movedTaps or [ ];
+    ingress = cases.${name}.ingress or null;
+  };
   imports = cases.${name}.imports or [ ];
 in
 { inherit (vm) config; inherit imports; } // (if isPin then { derivation = vm.runner.drvPath; } else vm.runner.inspection)

@@ -25,7 +25,8 @@ var (
 		"use a name without a dot, or ask an admin")
 	DomainNeedsNetwork = define("DomainNeedsNetwork",
 		"the ingress can't reach %[1]s, which has no interface of its own on a network without a bridge",
-		"add such a network; if a container uses the network of another one, give the domain to that one")
+		"add such a network; if a container uses the network of another one, give the domain to that one; "+
+			"a flake's VM with its own interfaces gets one more with 'blixard vm update NAME --flake REF --domain DOMAIN'")
 	PortOfIngress = define("PortOfIngress",
 		"port %[1]s belongs to the ingress, which serves HTTP and HTTPS for all projects",
 		"remove the ports 80 and 443, and any proxy that only adds HTTPS; "+

@@ -84,3 +84,6 @@ var (
 		"the node %[1]s does not report the address %[2]s",
 		"name the address with its prefix length, as 'blixard node get %[1]s' shows it")
 )
+
+// ofMovedTap continues the advice about an address or a MAC address.
+const ofMovedTap = "; a moved tap has the addresses of the guest's configuration, so change them there"

@@ -2,8 +2,8 @@ package text
 
 // Why a request is refused.
 var (
-	AddressInUse         = define("AddressInUse", "%[1]s is already used by %[2]s", "use another, or remove it")
-	AddressIsGateway     = define("AddressIsGateway", "%[1]s is the gateway of the network %[2]s", "use another, or remove it")
+	AddressInUse         = define("AddressInUse", "%[1]s is already used by %[2]s", "use another, or remove it"+ofMovedTap)
+	AddressIsGateway     = define("AddressIsGateway", "%[1]s is the gateway of the network %[2]s", "use another, or remove it"+ofMovedTap)
 	AddressOutside       = define("AddressOutside", "%[1]s is not a usable address of the network %[2]s (%[3]s)", "use another, or remove it")
 	AlreadyThere         = define("AlreadyThere", "the VM %[1]s is already on %[2]s", "")
 	AnnotationKeyInvalid = define("AnnotationKeyInvalid", "%[1]q is not a valid key", "use at most 255 ASCII characters, without spaces")
@@ -50,7 +50,8 @@ var (
 	GuestKernelNotFound = define("GuestKernelNotFound", "the cluster has no kernel %[1]s", "'blixard kernel list' shows the existing ones")
 	HostRangeOverlaps   = define("HostRangeOverlaps",
 		"%[1]s overlaps %[2]s, to which the node %[3]s has a route",
-		"use another range, or let Blixard choose one; 'blixard network create NAME --bridge BRIDGE' joins an existing network")
+		"use another range, or let Blixard choose one; 'blixard network create NAME --bridge BRIDGE' joins an existing network; "+
+			"to move the guests of a network inside of %[3]s, first stop them all, and remove the host's address and routes in that range")
 	HostReturned     = define("HostReturned", "%[1]s has returned in the meantime", "'blixard node get %[1]s' shows its state")
 	HostUnfitForMove = define("HostUnfitForMove", "%[1]s can't run the VM %[2]s: it %[3]s", "%[4]s")
 	ImageInUse       = define("ImageInUse", "the image %[1]s is used by %[2]s", "delete these VMs first")

@@ -8,6 +8,7 @@ var (
 	FlakeForwardsPorts = define("FlakeForwardsPorts", "its flake forwards ports of the host", "")
 	FlakeUsesLinks     = define("FlakeUsesLinks", "its flake uses network interfaces of the host", "")
 	FlakeOwnInterfaces = define("FlakeOwnInterfaces", "its flake declares its own network interfaces", "")
+	HasMovedTap        = define("HasMovedTap", "its guest has the addresses of the moved tap %[1]s in its configuration", "")
 	IsHostProcess      = define("IsHostProcess", "it is a process of its host", "")
 	RunnerIsOpaque     = define("RunnerIsOpaque", "the interfaces and shares of its runner are not known", "")
 	ProbesOtherAddress = define("ProbesOtherAddress", "its health check calls an address that is not its own", "")

@@ -38,6 +38,9 @@ func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
 	if err := checkImports(s); err != nil {
 		return err
 	}
+	if err := checkInterfaceChanges(flake.InterfaceChanges); err != nil {
+		return err
+	}
 
 	if !isAbsolutePath(flake.StorePath) {
 		return text.Invalid(field+".store_path", text.PathInvalid, flake.StorePath)
@@ -76,7 +79,7 @@ func ValidateRemoteFlake(ref string, attributes []string) *logv1.Error {
 
 // withoutOrigin returns a flake without the fields that tell where its system has come from.
 func withoutOrigin(flake *blixardv1.Flake) *blixardv1.Flake {
-	return &blixardv1.Flake{StorePath: flake.GetStorePath(), Config: flake.GetConfig(), Imports: flake.GetImports()}
+	return &blixardv1.Flake{StorePath: flake.GetStorePath(), Config: flake.GetConfig(), Imports: flake.GetImports(), InterfaceChanges: flake.GetInterfaceChanges()}
 }
 
 // SameSystem reports whether two flakes give a VM the same runner and values, wherever they were evaluated. Both may be nil.

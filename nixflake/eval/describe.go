@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/nixflake"
@@ -43,6 +45,8 @@ func (e *evaluation) describe(ctx context.Context, name string, path []string) (
 		replaced = append(replaced, map[string]string{"path": imported.Path, "image": imported.Image})
 	}
 	q := question{Function: "describe", Argument: map[string]any{"path": path, "system": e.system, "imports": replaced}}
+	changes := e.request.GetInterfaceChanges()[name]
+	maps.Copy(q.Argument, interfaceArguments(changes))
 
 	var found description
 	if !e.cache.get(q, &found) || e.lacksDerivation(ctx, found.VM) {
@@ -58,7 +62,7 @@ func (e *evaluation) describe(ctx context.Context, name string, path []string) (
 		return found.kind, nil, nil
 	}
 
-	flake := &blixardv1.Flake{Ref: e.ref, Attribute: attributeOf(path), Imports: imports}
+	flake := &blixardv1.Flake{Ref: e.ref, Attribute: attributeOf(path), Imports: imports, InterfaceChanges: changes}
 	vm, err := found.VM.record(name, path[len(path)-1], flake)
 	return found.kind, vm, err
 }
@@ -136,7 +140,15 @@ func (d *describedVM) record(name, key string, flake *blixardv1.Flake) (*blixard
 	vm.WithoutPreStart = d.Config != nil && d.Config.WithoutPreStart
 	vm.NeedsHugePages = d.NeedsHugePages
 	for _, tap := range d.Taps {
+		isMoved := func(moved *blixardv1.MovedTap) bool { return moved.Tap == tap.ID }
+		if slices.ContainsFunc(flake.InterfaceChanges.GetMovedTaps(), isMoved) { // it no longer leads to the host
+			continue
+		}
 		vm.Taps = append(vm.Taps, &blixardv1.GuestTap{Id: tap.ID, Link: cmp.Or(tap.Link, bridgeInScript(d.TapScript, tap.ID))})
+	}
+	if d.Config != nil {
+		vm.GuestInterfaces = d.Config.GuestInterfaces
+		vm.StaticAddresses = d.Config.StaticAddresses
 	}
 	flake.Config = config
 	flake.Derivation = d.Derivation

@@ -75,7 +75,7 @@ func (f *Flake) Evaluate(ctx context.Context, q Query) (*Result, error) {
 	var err error
 	switch {
 	case q.Request.GetOnlySummary():
-		summary.Project, err = ask[string](ctx, e.session, "the flake", question{Function: "project"})
+		err = e.readSummary(ctx, summary)
 		if err == nil && len(q.Request.HostQueries) > 0 {
 			summary.HostReport, err = e.readHosts(ctx)
 		}

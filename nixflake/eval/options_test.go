@@ -33,7 +33,8 @@ const declaredTypes = `with builtins; let
     submodule = { options }: path: [ "${path} submodule" ] ++ list "${path}." options;
   };
   list = prefix: options: concatMap (name: options.${name} (prefix + name)) (attrNames options);
-in list "" (import ../modules/core/deploy-options.nix { inherit lib; })`
+in list "" (import ../modules/core/deploy-options.nix { inherit lib; })
+  ++ list "networks.*." (import ../modules/core/network-options.nix { inherit lib; })`
 
 // typesOf returns the lines of declaredTypes that a field of the API needs.
 func typesOf(t *testing.T, path string, field protoreflect.FieldDescriptor) []string {
@@ -98,14 +99,20 @@ func TestOptionTypesMatchAPI(t *testing.T) {
 		wanted = append(wanted, typesOf(t, name, field)...)
 	}
 
+	network := new(blixardv1.NetworkDocument).ProtoReflect().Descriptor().Fields()
+	for _, name := range documentOptions {
+		wanted = append(wanted, typesOf(t, "networks.*."+name, network.ByJSONName(name))...)
+	}
+	wanted = append(wanted, typesOf(t, "networks.*", network.ByName("spec"))[1:]...) // the first line is that of the submodule
+
 	for _, line := range wanted {
 		if !slices.Contains(declared, line) {
-			t.Errorf("the API has %q: declare it in deploy-options.nix, or add it to refusedFields", line)
+			t.Errorf("the API has %q: declare it in deploy-options.nix or network-options.nix, or add it to refusedFields", line)
 		}
 	}
 	for _, line := range declared {
 		if !slices.Contains(wanted, line) {
-			t.Errorf("deploy-options.nix has %q, which options.go does not accept", line)
+			t.Errorf("the modules have %q, which options.go does not accept", line)
 		}
 	}
 }

@@ -87,6 +87,12 @@ in
       default = { };
       description = "Virtual machines. Each becomes `nixosConfigurations.<name>` and `packages.<system>.<name>`.";
     };
+    networks = mkOption {
+      type = types.attrsOf (types.submodule { options = import ./core/network-options.nix { inherit lib; }; });
+      default = { };
+      example = literalExpression ''{ inner.cidr = "10.9.0.0/24"; }'';
+      description = "Networks of the cluster that `blixard deploy` creates, by their names.";
+    };
     project = mkOption {
       type = types.nullOr types.str;
       default = null;
@@ -122,7 +128,7 @@ in
 
     # user-flake.nix reads this output.
     flake.blixard = {
-      inherit (cfg) project;
+      inherit (cfg) networks project;
       vms = lib.mapAttrs
         (name: v: builtins.intersectAttrs deployOptions v // {
           systems = lib.genAttrs config.systems (system: buildFor system name v);

@@ -1,7 +1,8 @@
 # Adds Blixard's modules to a NixOS system with microvm.nix. Each of `imports` has a path, which is a share's
 # source or an absolute image, and the image of the volume that replaces it. `secrets` is that option of blixard.vms.
+# `movedTaps` has the ids, and `ingress` the value, of the fields of InterfaceChanges.
 # This file uses only builtins, because a flake may have no nixpkgs.
-{ name, configuration, imports ? [ ], secrets ? [ ] }:
+{ name, configuration, imports ? [ ], secrets ? [ ], movedTaps ? [ ], ingress ? null }:
 let
   inherit (builtins) any concatMap concatStringsSep elem filter;
   inherit (import ./mounts.nix) clean isInside mountsOf pathThrough;
@@ -14,6 +15,7 @@ let
     ./core/firecracker.nix
     ./core/host-key.nix
     ./core/imports.nix
+    ./core/ingress.nix
     ./core/interface-name.nix
     ./core/packages.nix
     ./core/runner.nix
@@ -47,16 +49,20 @@ let
 
   # A module that decides by the guest's settings reads them here, if the guest may derive them from that decision.
   originalModule._module.args.blixardOriginal = original;
+  ingressModule._module.args.blixardIngress = ingress;
 
   extended =
-    if configuration ? extendModules then configuration.extendModules { modules = [ importsModule originalModule ] ++ additions; }
+    if configuration ? extendModules then configuration.extendModules { modules = [ importsModule originalModule ingressModule ] ++ additions; }
     else configuration;
-  inherit (extended.config) microvm;
+  withoutTaps =
+    if movedTaps == [ ] || ! configuration ? extendModules then extended
+    else extended.extendModules { modules = [ (import ./moved-taps.nix extended movedTaps) ]; };
+  inherit (withoutTaps.config) microvm;
 
   reasons =
-    if configuration ? extendModules || imported == [ ] then
+    if configuration ? extendModules || (imported == [ ] && movedTaps == [ ] && ingress == null) then
       import ./unsupported.nix microvm ++ import ./secret-conflicts.nix { inherit (extended) config; inherit secrets; }
-    else [ "its configuration has no extendModules, so a share can't become a volume: use nixpkgs.lib.nixosSystem" ];
+    else [ "its configuration has no extendModules, so a share can't become a volume, and no interface can change: use nixpkgs.lib.nixosSystem" ];
   unlessRefused = value: if reasons == [ ] then value else throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}";
 
   failsOwnAssertion = any
@@ -67,6 +73,8 @@ in
   runner = unlessRefused microvm.declaredRunner;
   config = unlessRefused (import ./config.nix { inherit microvm mountPoints imported; } // {
     activation = import ./activation.nix extended;
+    guest_interfaces = map (i: { inherit (i) type; id = i.id or ""; mac = i.mac or ""; }) original.microvm.interfaces or [ ];
+    static_addresses = if original.microvm.interfaces or [ ] == [ ] then [ ] else import ./addresses.nix original;
     # The value of the option also has Blixard's lines, which its definitions lack.
     without_pre_start = builtins.all (text: builtins.match "[[:space:]]*" text != null)
       configuration.options.microvm.preStart.definitions or [ microvm.preStart or "" ];

@@ -14,6 +14,7 @@ let
   blixard = checkedSet "blixard" outputs.blixard or { };
   project = checked "a string" (name: name == null || isString name) "blixard.project" blixard.project or null;
   declared = mapAttrs (name: checkedSet "blixard.vms.${name}") (checkedSet "blixard.vms" blixard.vms or { });
+  networks = mapAttrs (name: checkedSet "blixard.networks.${name}") (checkedSet "blixard.networks" blixard.networks or { });
 
   isPackage = found: found.type or null == "derivation";
   isGuest = found: found ? config.microvm.declaredRunner && found.config.microvm.guest.enable or true;
@@ -100,13 +101,13 @@ let
   };
 in
 {
-  project = _: project;
+  summary = _: { inherit project networks; };
 
   index = _: {
     inherit project;
     declared = attrNames declared;
     configurations = attrNames configurations;
-    ignored = map (name: "blixard.${name}") (attrNames (removeAttrs blixard [ "project" "vms" ]));
+    ignored = map (name: "blixard.${name}") (attrNames (removeAttrs blixard [ "networks" "project" "vms" ]));
   };
 
   # Returns the names of the packages that are runners of microvm.nix.
@@ -131,12 +132,12 @@ in
     };
 
   # Evaluates the VM at a path of attributes. For a single name, the result also has that of classify.
-  describe = { path, system, imports }:
+  describe = { path, system, imports, movedTaps, ingress }:
     let
       inherit (locate path system) name entry found options ignored;
       guest =
         if isPackage found then { runner = found; config = null; }
-        else import ./guest.nix { inherit name imports; configuration = found; secrets = options.secrets or [ ]; };
+        else import ./guest.nix { inherit name imports movedTaps ingress; configuration = found; secrets = options.secrets or [ ]; };
     in
     if found == null then kindOf [ ] entry
     else {
@@ -175,10 +176,10 @@ in
     in
     found != null && ! isPackage found && deepSeq [ options ignored (hostSystemOf plain) plain.config.microvm.declaredRunner.drvPath ] true;
 
-  tryWithModules = { path, system, imports }:
+  tryWithModules = { path, system, imports, movedTaps, ingress }:
     let
       inherit (locate path system) name found;
-      guest = import ./guest.nix { inherit name imports; configuration = found.blixardEmptyGuests.withModules or found; };
+      guest = import ./guest.nix { inherit name imports movedTaps ingress; configuration = found.blixardEmptyGuests.withModules or found; };
     in
     guest.isRefused || deepSeq [ guest.config guest.runner.drvPath ] true;
 }

@@ -38,6 +38,7 @@ var listedFields = listFields(map[string]string{
 	"Kernel":         "package",
 	"Flake":          "attribute source_node",
 	"ImportedPath":   "path image",
+	"MovedTap":       "tap network address mac",
 	"MicrovmConfig":  "host_interfaces pci_devices host_links other_storage host_credentials",
 	"MicrovmVolume":  "image",
 	"MicrovmMount":   "source mount_point",
@@ -49,6 +50,8 @@ var listedFields = listFields(map[string]string{
 	"DeviceRequest":  "kind",
 	"TCPProbe":       "host",
 	"HTTPProbe":      "host",
+
+	"IngressInterface": "mac cidr",
 
 	// VMs. The handler writes an explanation from WithoutCauses.
 	"VM":                   "name uid project",

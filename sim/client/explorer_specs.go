@@ -166,6 +166,8 @@ func (d fieldDrawer) makeFlake(name string, spec *blixardv1.VMSpec) {
 		return
 	}
 
+	flake.InterfaceChanges = d.drawInterfaceChanges(spec)
+
 	// The resources move from the spec to the flake's configuration.
 	flake.Config = &blixardv1.MicrovmConfig{
 		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
@@ -180,6 +182,22 @@ func (d fieldDrawer) makeFlake(name string, spec *blixardv1.VMSpec) {
 	if vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: spec.Source, OnHostLoss: spec.OnHostLoss, Require: spec.Require}) != nil {
 		flake.Config = nil
 	}
+}
+
+// drawInterfaceChanges sometimes makes the first interface of a flake's spec a moved tap, or that for its domains.
+func (d fieldDrawer) drawInterfaceChanges(spec *blixardv1.VMSpec) *blixardv1.InterfaceChanges {
+	interfaces := spec.NetworkInterfaces()
+	if len(interfaces) == 0 || vmspec.HasNoNetwork(spec) || d.IntN(2) == 0 {
+		return nil
+	}
+
+	first := interfaces[0]
+	first.Mac = chance.Pick(d.Rand, vocabulary["mac"]...)
+	if d.IntN(3) == 0 {
+		return &blixardv1.InterfaceChanges{Ingress: &blixardv1.IngressInterface{Mac: first.Mac, Cidr: "10.210.0.0/16"}}
+	}
+	moved := &blixardv1.MovedTap{Tap: "vm-a", Network: first.GetNetwork(), Address: first.Address, NamedAddress: d.IntN(2) == 0, Mac: first.Mac}
+	return &blixardv1.InterfaceChanges{MovedTaps: []*blixardv1.MovedTap{moved}}
 }
 
 // addSecret returns a spec with a secret, if that is valid.

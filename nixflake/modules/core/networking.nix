@@ -26,7 +26,10 @@ let
       mac = macOf i network.user.mac;
     };
 
-  bridged = lib.filter (b: b.bridge != null) (lib.imap0
+  # The runner lacks a tap that has moved to a network of the cluster.
+  isCreated = id: lib.any (i: i.id == id) config.microvm.interfaces;
+
+  bridged = lib.filter (b: b.bridge != null && isCreated b.id) (lib.imap0
     (i: network: {
       id = tapOf i (network.tap.id or null);
       bridge = network.tap.bridge or null;

@@ -33,6 +33,8 @@ type EvaluateFlakeRequest struct {
 	Selection *VMSelection `protobuf:"bytes,20,opt,name=selection,proto3" json:"selection,omitempty"`
 	// The values of Flake.imports, by the names of the VMs.
 	Imports map[string]*ImportedPaths `protobuf:"bytes,4,rep,name=imports,proto3" json:"imports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The values of Flake.interface_changes, by the names of the VMs.
+	InterfaceChanges map[string]*InterfaceChanges `protobuf:"bytes,2180,rep,name=interface_changes,json=interfaceChanges,proto3" json:"interface_changes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Evaluate no VM, and return only the summary.
 	OnlySummary bool `protobuf:"varint,5,opt,name=only_summary,json=onlySummary,proto3" json:"only_summary,omitempty"`
 	// The result is only for a plan: the host need not have the derivations, and Flake.source_node stays empty.
@@ -104,6 +106,13 @@ func (x *EvaluateFlakeRequest) GetSelection() *VMSelection {
 func (x *EvaluateFlakeRequest) GetImports() map[string]*ImportedPaths {
 	if x != nil {
 		return x.Imports
+	}
+	return nil
+}
+
+func (x *EvaluateFlakeRequest) GetInterfaceChanges() map[string]*InterfaceChanges {
+	if x != nil {
+		return x.InterfaceChanges
 	}
 	return nil
 }
@@ -761,6 +770,8 @@ type FlakeSummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The output blixard.project of the flake.
 	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// Only with only_summary: the output blixard.networks of the flake, sorted by name.
+	Networks []*NetworkDocument `protobuf:"bytes,2181,rep,name=networks,proto3" json:"networks,omitempty"`
 	// The reference of the version that was evaluated.
 	Ref string `protobuf:"bytes,2,opt,name=ref,proto3" json:"ref,omitempty"`
 	// The Nix system of the host, such as x86_64-linux.
@@ -816,6 +827,13 @@ func (x *FlakeSummary) GetProject() string {
 	return ""
 }
 
+func (x *FlakeSummary) GetNetworks() []*NetworkDocument {
+	if x != nil {
+		return x.Networks
+	}
+	return nil
+}
+
 func (x *FlakeSummary) GetRef() string {
 	if x != nil {
 		return x.Ref
@@ -865,6 +883,69 @@ func (x *FlakeSummary) GetHostReport() *HostReport {
 	return nil
 }
 
+// GuestInterface is an element of microvm.interfaces.
+type GuestInterface struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For a tap or a macvtap, the name of the host's interface.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// One of tap, macvtap, bridge and user.
+	Type          string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	Mac           string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuestInterface) Reset() {
+	*x = GuestInterface{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuestInterface) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuestInterface) ProtoMessage() {}
+
+func (x *GuestInterface) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuestInterface.ProtoReflect.Descriptor instead.
+func (*GuestInterface) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GuestInterface) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *GuestInterface) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *GuestInterface) GetMac() string {
+	if x != nil {
+		return x.Mac
+	}
+	return ""
+}
+
 // BrokenConfiguration is an element of nixosConfigurations that can't be evaluated.
 type BrokenConfiguration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -879,7 +960,7 @@ type BrokenConfiguration struct {
 
 func (x *BrokenConfiguration) Reset() {
 	*x = BrokenConfiguration{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	mi := &file_blixard_v1_flake_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -891,7 +972,7 @@ func (x *BrokenConfiguration) String() string {
 func (*BrokenConfiguration) ProtoMessage() {}
 
 func (x *BrokenConfiguration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[11]
+	mi := &file_blixard_v1_flake_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -904,7 +985,7 @@ func (x *BrokenConfiguration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrokenConfiguration.ProtoReflect.Descriptor instead.
 func (*BrokenConfiguration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BrokenConfiguration) GetName() string {
@@ -936,6 +1017,10 @@ type FlakeVM struct {
 	Spec *VMSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
 	BuildInputs []string `protobuf:"bytes,3,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	// The guest's microvm.interfaces, including the moved ones.
+	GuestInterfaces []*GuestInterface `protobuf:"bytes,2182,rep,name=guest_interfaces,json=guestInterfaces,proto3" json:"guest_interfaces,omitempty"`
+	// Only with guest_interfaces: the addresses that the guest's configuration sets, such as 10.0.0.2/24.
+	StaticAddresses []string `protobuf:"bytes,2183,rep,name=static_addresses,json=staticAddresses,proto3" json:"static_addresses,omitempty"`
 	// The option replicas of blixard.vms.
 	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	// The option dependsOn of blixard.vms. The names are those of other VMs in the flake.
@@ -962,7 +1047,7 @@ type FlakeVM struct {
 
 func (x *FlakeVM) Reset() {
 	*x = FlakeVM{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[12]
+	mi := &file_blixard_v1_flake_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1059,7 @@ func (x *FlakeVM) String() string {
 func (*FlakeVM) ProtoMessage() {}
 
 func (x *FlakeVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[12]
+	mi := &file_blixard_v1_flake_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1072,7 @@ func (x *FlakeVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlakeVM.ProtoReflect.Descriptor instead.
 func (*FlakeVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FlakeVM) GetName() string {
@@ -1007,6 +1092,20 @@ func (x *FlakeVM) GetSpec() *VMSpec {
 func (x *FlakeVM) GetBuildInputs() []string {
 	if x != nil {
 		return x.BuildInputs
+	}
+	return nil
+}
+
+func (x *FlakeVM) GetGuestInterfaces() []*GuestInterface {
+	if x != nil {
+		return x.GuestInterfaces
+	}
+	return nil
+}
+
+func (x *FlakeVM) GetStaticAddresses() []string {
+	if x != nil {
+		return x.StaticAddresses
 	}
 	return nil
 }
@@ -1095,7 +1194,7 @@ type FindMissingPathsRequest struct {
 
 func (x *FindMissingPathsRequest) Reset() {
 	*x = FindMissingPathsRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[13]
+	mi := &file_blixard_v1_flake_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1206,7 @@ func (x *FindMissingPathsRequest) String() string {
 func (*FindMissingPathsRequest) ProtoMessage() {}
 
 func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[13]
+	mi := &file_blixard_v1_flake_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1219,7 @@ func (x *FindMissingPathsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsRequest.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FindMissingPathsRequest) GetNode() string {
@@ -1156,7 +1255,7 @@ type FindMissingPathsResponse struct {
 
 func (x *FindMissingPathsResponse) Reset() {
 	*x = FindMissingPathsResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[14]
+	mi := &file_blixard_v1_flake_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1168,7 +1267,7 @@ func (x *FindMissingPathsResponse) String() string {
 func (*FindMissingPathsResponse) ProtoMessage() {}
 
 func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[14]
+	mi := &file_blixard_v1_flake_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1181,7 +1280,7 @@ func (x *FindMissingPathsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMissingPathsResponse.ProtoReflect.Descriptor instead.
 func (*FindMissingPathsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FindMissingPathsResponse) GetNode() string {
@@ -1212,7 +1311,7 @@ type UploadClosureRequest struct {
 
 func (x *UploadClosureRequest) Reset() {
 	*x = UploadClosureRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[15]
+	mi := &file_blixard_v1_flake_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1323,7 @@ func (x *UploadClosureRequest) String() string {
 func (*UploadClosureRequest) ProtoMessage() {}
 
 func (x *UploadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[15]
+	mi := &file_blixard_v1_flake_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1336,7 @@ func (x *UploadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadClosureRequest.ProtoReflect.Descriptor instead.
 func (*UploadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UploadClosureRequest) GetPart() isUploadClosureRequest_Part {
@@ -1296,7 +1395,7 @@ type UploadClosureHeader struct {
 
 func (x *UploadClosureHeader) Reset() {
 	*x = UploadClosureHeader{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[16]
+	mi := &file_blixard_v1_flake_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1407,7 @@ func (x *UploadClosureHeader) String() string {
 func (*UploadClosureHeader) ProtoMessage() {}
 
 func (x *UploadClosureHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[16]
+	mi := &file_blixard_v1_flake_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1420,7 @@ func (x *UploadClosureHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadClosureHeader.ProtoReflect.Descriptor instead.
 func (*UploadClosureHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *UploadClosureHeader) GetNode() string {
@@ -1346,7 +1445,7 @@ type UploadClosureResponse struct {
 
 func (x *UploadClosureResponse) Reset() {
 	*x = UploadClosureResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[17]
+	mi := &file_blixard_v1_flake_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1358,7 +1457,7 @@ func (x *UploadClosureResponse) String() string {
 func (*UploadClosureResponse) ProtoMessage() {}
 
 func (x *UploadClosureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[17]
+	mi := &file_blixard_v1_flake_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1371,7 +1470,7 @@ func (x *UploadClosureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadClosureResponse.ProtoReflect.Descriptor instead.
 func (*UploadClosureResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{18}
 }
 
 type EnsureHostKeyRequest struct {
@@ -1386,7 +1485,7 @@ type EnsureHostKeyRequest struct {
 
 func (x *EnsureHostKeyRequest) Reset() {
 	*x = EnsureHostKeyRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[18]
+	mi := &file_blixard_v1_flake_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1497,7 @@ func (x *EnsureHostKeyRequest) String() string {
 func (*EnsureHostKeyRequest) ProtoMessage() {}
 
 func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[18]
+	mi := &file_blixard_v1_flake_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1510,7 @@ func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnsureHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *EnsureHostKeyRequest) GetName() string {
@@ -1443,7 +1542,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[19]
+	mi := &file_blixard_v1_flake_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1554,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[19]
+	mi := &file_blixard_v1_flake_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1567,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HostKey) GetName() string {
@@ -1497,7 +1596,7 @@ var File_blixard_v1_flake_proto protoreflect.FileDescriptor
 const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/flake.proto\x12\n" +
-	"blixard.v1\x1a\x19blixard/v1/document.proto\x1a\x15blixard/v1/spec.proto\"\x8c\x05\n" +
+	"blixard.v1\x1a\x19blixard/v1/document.proto\x1a\x15blixard/v1/spec.proto\"\xd5\x06\n" +
 	"\x14EvaluateFlakeRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12G\n" +
 	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x12P\n" +
@@ -1505,7 +1604,8 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"attributes\x18\x03 \x03(\v20.blixard.v1.EvaluateFlakeRequest.AttributesEntryR\n" +
 	"attributes\x125\n" +
 	"\tselection\x18\x14 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\x12G\n" +
-	"\aimports\x18\x04 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.ImportsEntryR\aimports\x12!\n" +
+	"\aimports\x18\x04 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.ImportsEntryR\aimports\x12d\n" +
+	"\x11interface_changes\x18\x84\x11 \x03(\v26.blixard.v1.EvaluateFlakeRequest.InterfaceChangesEntryR\x10interfaceChanges\x12!\n" +
 	"\fonly_summary\x18\x05 \x01(\bR\vonlySummary\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x129\n" +
 	"\fhost_queries\x18\xdc\x10 \x03(\v2\x15.blixard.v1.HostQueryR\vhostQueries\x1a:\n" +
@@ -1517,7 +1617,10 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aU\n" +
 	"\fImportsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.ImportedPathsR\x05value:\x028\x01\"\x8b\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.blixard.v1.ImportedPathsR\x05value:\x028\x01\x1aa\n" +
+	"\x15InterfaceChangesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x122\n" +
+	"\x05value\x18\x02 \x01(\v2\x1c.blixard.v1.InterfaceChangesR\x05value:\x028\x01\"\x8b\x01\n" +
 	"\tHostQuery\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1c\n" +
 	"\tattribute\x18\x02 \x01(\tR\tattribute\x12\x12\n" +
@@ -1565,9 +1668,10 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x15EvaluateFlakeResponse\x122\n" +
 	"\asummary\x18\x01 \x01(\v2\x18.blixard.v1.FlakeSummaryR\asummary\x12#\n" +
 	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x1a\n" +
-	"\bprogress\x18\x03 \x01(\tR\bprogress\"\x93\x02\n" +
+	"\bprogress\x18\x03 \x01(\tR\bprogress\"\xcd\x02\n" +
 	"\fFlakeSummary\x12\x18\n" +
-	"\aproject\x18\x01 \x01(\tR\aproject\x12\x10\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x128\n" +
+	"\bnetworks\x18\x85\x11 \x03(\v2\x1b.blixard.v1.NetworkDocumentR\bnetworks\x12\x10\n" +
 	"\x03ref\x18\x02 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06system\x18\x03 \x01(\tR\x06system\x12\x18\n" +
 	"\askipped\x18\x04 \x03(\tR\askipped\x127\n" +
@@ -1575,16 +1679,22 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\aignored\x18\x06 \x03(\tR\aignored\x12\x18\n" +
 	"\arunners\x18\a \x03(\tR\arunners\x128\n" +
 	"\vhost_report\x18\xdd\x10 \x01(\v2\x16.blixard.v1.HostReportR\n" +
-	"hostReport\"a\n" +
+	"hostReport\"F\n" +
+	"\x0eGuestInterface\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\tR\x04type\x12\x10\n" +
+	"\x03mac\x18\x03 \x01(\tR\x03mac\"a\n" +
 	"\x13BrokenConfiguration\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
 	"\fmay_have_vms\x18\x03 \x01(\bR\n" +
-	"mayHaveVms\"\xf9\x03\n" +
+	"mayHaveVms\"\xed\x04\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
-	"\fbuild_inputs\x18\x03 \x03(\tR\vbuildInputs\x12\x1f\n" +
+	"\fbuild_inputs\x18\x03 \x03(\tR\vbuildInputs\x12F\n" +
+	"\x10guest_interfaces\x18\x86\x11 \x03(\v2\x1a.blixard.v1.GuestInterfaceR\x0fguestInterfaces\x12*\n" +
+	"\x10static_addresses\x18\x87\x11 \x03(\tR\x0fstaticAddresses\x12\x1f\n" +
 	"\breplicas\x18\x04 \x01(\rH\x00R\breplicas\x88\x01\x01\x125\n" +
 	"\n" +
 	"depends_on\x18\x05 \x03(\v2\x16.blixard.v1.DependencyR\tdependsOn\x12\x16\n" +
@@ -1642,7 +1752,7 @@ func file_blixard_v1_flake_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_flake_proto_rawDescData
 }
 
-var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_blixard_v1_flake_proto_goTypes = []any{
 	(*EvaluateFlakeRequest)(nil),     // 0: blixard.v1.EvaluateFlakeRequest
 	(*HostQuery)(nil),                // 1: blixard.v1.HostQuery
@@ -1655,62 +1765,70 @@ var file_blixard_v1_flake_proto_goTypes = []any{
 	(*VMSelection)(nil),              // 8: blixard.v1.VMSelection
 	(*EvaluateFlakeResponse)(nil),    // 9: blixard.v1.EvaluateFlakeResponse
 	(*FlakeSummary)(nil),             // 10: blixard.v1.FlakeSummary
-	(*BrokenConfiguration)(nil),      // 11: blixard.v1.BrokenConfiguration
-	(*FlakeVM)(nil),                  // 12: blixard.v1.FlakeVM
-	(*FindMissingPathsRequest)(nil),  // 13: blixard.v1.FindMissingPathsRequest
-	(*FindMissingPathsResponse)(nil), // 14: blixard.v1.FindMissingPathsResponse
-	(*UploadClosureRequest)(nil),     // 15: blixard.v1.UploadClosureRequest
-	(*UploadClosureHeader)(nil),      // 16: blixard.v1.UploadClosureHeader
-	(*UploadClosureResponse)(nil),    // 17: blixard.v1.UploadClosureResponse
-	(*EnsureHostKeyRequest)(nil),     // 18: blixard.v1.EnsureHostKeyRequest
-	(*HostKey)(nil),                  // 19: blixard.v1.HostKey
-	nil,                              // 20: blixard.v1.EvaluateFlakeRequest.RequireEntry
-	nil,                              // 21: blixard.v1.EvaluateFlakeRequest.AttributesEntry
-	nil,                              // 22: blixard.v1.EvaluateFlakeRequest.ImportsEntry
-	nil,                              // 23: blixard.v1.VMSelection.DeployedEntry
-	nil,                              // 24: blixard.v1.FindMissingPathsRequest.RequireEntry
-	(*ImportedPath)(nil),             // 25: blixard.v1.ImportedPath
-	(*VMSpec)(nil),                   // 26: blixard.v1.VMSpec
-	(*Dependency)(nil),               // 27: blixard.v1.Dependency
-	(FailureAction)(0),               // 28: blixard.v1.FailureAction
+	(*GuestInterface)(nil),           // 11: blixard.v1.GuestInterface
+	(*BrokenConfiguration)(nil),      // 12: blixard.v1.BrokenConfiguration
+	(*FlakeVM)(nil),                  // 13: blixard.v1.FlakeVM
+	(*FindMissingPathsRequest)(nil),  // 14: blixard.v1.FindMissingPathsRequest
+	(*FindMissingPathsResponse)(nil), // 15: blixard.v1.FindMissingPathsResponse
+	(*UploadClosureRequest)(nil),     // 16: blixard.v1.UploadClosureRequest
+	(*UploadClosureHeader)(nil),      // 17: blixard.v1.UploadClosureHeader
+	(*UploadClosureResponse)(nil),    // 18: blixard.v1.UploadClosureResponse
+	(*EnsureHostKeyRequest)(nil),     // 19: blixard.v1.EnsureHostKeyRequest
+	(*HostKey)(nil),                  // 20: blixard.v1.HostKey
+	nil,                              // 21: blixard.v1.EvaluateFlakeRequest.RequireEntry
+	nil,                              // 22: blixard.v1.EvaluateFlakeRequest.AttributesEntry
+	nil,                              // 23: blixard.v1.EvaluateFlakeRequest.ImportsEntry
+	nil,                              // 24: blixard.v1.EvaluateFlakeRequest.InterfaceChangesEntry
+	nil,                              // 25: blixard.v1.VMSelection.DeployedEntry
+	nil,                              // 26: blixard.v1.FindMissingPathsRequest.RequireEntry
+	(*ImportedPath)(nil),             // 27: blixard.v1.ImportedPath
+	(*NetworkDocument)(nil),          // 28: blixard.v1.NetworkDocument
+	(*VMSpec)(nil),                   // 29: blixard.v1.VMSpec
+	(*Dependency)(nil),               // 30: blixard.v1.Dependency
+	(FailureAction)(0),               // 31: blixard.v1.FailureAction
+	(*InterfaceChanges)(nil),         // 32: blixard.v1.InterfaceChanges
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
-	20, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
-	21, // 1: blixard.v1.EvaluateFlakeRequest.attributes:type_name -> blixard.v1.EvaluateFlakeRequest.AttributesEntry
+	21, // 0: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
+	22, // 1: blixard.v1.EvaluateFlakeRequest.attributes:type_name -> blixard.v1.EvaluateFlakeRequest.AttributesEntry
 	8,  // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	22, // 3: blixard.v1.EvaluateFlakeRequest.imports:type_name -> blixard.v1.EvaluateFlakeRequest.ImportsEntry
-	1,  // 4: blixard.v1.EvaluateFlakeRequest.host_queries:type_name -> blixard.v1.HostQuery
-	2,  // 5: blixard.v1.HostQuery.taps:type_name -> blixard.v1.GuestTap
-	4,  // 6: blixard.v1.HostReport.hosts:type_name -> blixard.v1.MicrovmHost
-	5,  // 7: blixard.v1.MicrovmHost.settings:type_name -> blixard.v1.HostUnit
-	5,  // 8: blixard.v1.MicrovmHost.units:type_name -> blixard.v1.HostUnit
-	6,  // 9: blixard.v1.MicrovmHost.networks:type_name -> blixard.v1.TapNetwork
-	25, // 10: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
-	23, // 11: blixard.v1.VMSelection.deployed:type_name -> blixard.v1.VMSelection.DeployedEntry
-	10, // 12: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
-	12, // 13: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
-	11, // 14: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
-	3,  // 15: blixard.v1.FlakeSummary.host_report:type_name -> blixard.v1.HostReport
-	26, // 16: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
-	27, // 17: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
-	28, // 18: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
-	2,  // 19: blixard.v1.FlakeVM.taps:type_name -> blixard.v1.GuestTap
-	24, // 20: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
-	16, // 21: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
-	7,  // 22: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
-	0,  // 23: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	13, // 24: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
-	15, // 25: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
-	18, // 26: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	9,  // 27: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	14, // 28: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
-	17, // 29: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
-	19, // 30: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	27, // [27:31] is the sub-list for method output_type
-	23, // [23:27] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	23, // 3: blixard.v1.EvaluateFlakeRequest.imports:type_name -> blixard.v1.EvaluateFlakeRequest.ImportsEntry
+	24, // 4: blixard.v1.EvaluateFlakeRequest.interface_changes:type_name -> blixard.v1.EvaluateFlakeRequest.InterfaceChangesEntry
+	1,  // 5: blixard.v1.EvaluateFlakeRequest.host_queries:type_name -> blixard.v1.HostQuery
+	2,  // 6: blixard.v1.HostQuery.taps:type_name -> blixard.v1.GuestTap
+	4,  // 7: blixard.v1.HostReport.hosts:type_name -> blixard.v1.MicrovmHost
+	5,  // 8: blixard.v1.MicrovmHost.settings:type_name -> blixard.v1.HostUnit
+	5,  // 9: blixard.v1.MicrovmHost.units:type_name -> blixard.v1.HostUnit
+	6,  // 10: blixard.v1.MicrovmHost.networks:type_name -> blixard.v1.TapNetwork
+	27, // 11: blixard.v1.ImportedPaths.paths:type_name -> blixard.v1.ImportedPath
+	25, // 12: blixard.v1.VMSelection.deployed:type_name -> blixard.v1.VMSelection.DeployedEntry
+	10, // 13: blixard.v1.EvaluateFlakeResponse.summary:type_name -> blixard.v1.FlakeSummary
+	13, // 14: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
+	28, // 15: blixard.v1.FlakeSummary.networks:type_name -> blixard.v1.NetworkDocument
+	12, // 16: blixard.v1.FlakeSummary.broken:type_name -> blixard.v1.BrokenConfiguration
+	3,  // 17: blixard.v1.FlakeSummary.host_report:type_name -> blixard.v1.HostReport
+	29, // 18: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
+	11, // 19: blixard.v1.FlakeVM.guest_interfaces:type_name -> blixard.v1.GuestInterface
+	30, // 20: blixard.v1.FlakeVM.depends_on:type_name -> blixard.v1.Dependency
+	31, // 21: blixard.v1.FlakeVM.failure_action:type_name -> blixard.v1.FailureAction
+	2,  // 22: blixard.v1.FlakeVM.taps:type_name -> blixard.v1.GuestTap
+	26, // 23: blixard.v1.FindMissingPathsRequest.require:type_name -> blixard.v1.FindMissingPathsRequest.RequireEntry
+	17, // 24: blixard.v1.UploadClosureRequest.header:type_name -> blixard.v1.UploadClosureHeader
+	7,  // 25: blixard.v1.EvaluateFlakeRequest.ImportsEntry.value:type_name -> blixard.v1.ImportedPaths
+	32, // 26: blixard.v1.EvaluateFlakeRequest.InterfaceChangesEntry.value:type_name -> blixard.v1.InterfaceChanges
+	0,  // 27: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	14, // 28: blixard.v1.FlakeService.FindMissingPaths:input_type -> blixard.v1.FindMissingPathsRequest
+	16, // 29: blixard.v1.FlakeService.UploadClosure:input_type -> blixard.v1.UploadClosureRequest
+	19, // 30: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	9,  // 31: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	15, // 32: blixard.v1.FlakeService.FindMissingPaths:output_type -> blixard.v1.FindMissingPathsResponse
+	18, // 33: blixard.v1.FlakeService.UploadClosure:output_type -> blixard.v1.UploadClosureResponse
+	20, // 34: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	31, // [31:35] is the sub-list for method output_type
+	27, // [27:31] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }
@@ -1720,8 +1838,8 @@ func file_blixard_v1_flake_proto_init() {
 	}
 	file_blixard_v1_document_proto_init()
 	file_blixard_v1_spec_proto_init()
-	file_blixard_v1_flake_proto_msgTypes[12].OneofWrappers = []any{}
-	file_blixard_v1_flake_proto_msgTypes[15].OneofWrappers = []any{
+	file_blixard_v1_flake_proto_msgTypes[13].OneofWrappers = []any{}
+	file_blixard_v1_flake_proto_msgTypes[16].OneofWrappers = []any{
 		(*UploadClosureRequest_Header)(nil),
 		(*UploadClosureRequest_Data)(nil),
 	}
@@ -1731,7 +1849,7 @@ func file_blixard_v1_flake_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_flake_proto_rawDesc), len(file_blixard_v1_flake_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2908,9 +2908,11 @@ type Flake struct {
 	// The name of the host that has received or evaluated the derivation, or without one the runner. May be empty.
 	SourceNode string `protobuf:"bytes,8,opt,name=source_node,json=sourceNode,proto3" json:"source_node,omitempty"`
 	// The shares and images of the flake that have become disks of the VM.
-	Imports       []*ImportedPath `protobuf:"bytes,9,rep,name=imports,proto3" json:"imports,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Imports []*ImportedPath `protobuf:"bytes,9,rep,name=imports,proto3" json:"imports,omitempty"`
+	// What the evaluation has changed in the guest's own interfaces.
+	InterfaceChanges *InterfaceChanges `protobuf:"bytes,2180,opt,name=interface_changes,json=interfaceChanges,proto3" json:"interface_changes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Flake) Reset() {
@@ -2992,6 +2994,206 @@ func (x *Flake) GetImports() []*ImportedPath {
 	return nil
 }
 
+func (x *Flake) GetInterfaceChanges() *InterfaceChanges {
+	if x != nil {
+		return x.InterfaceChanges
+	}
+	return nil
+}
+
+// InterfaceChanges connect a guest that has its own microvm.interfaces with networks of the cluster. They only concern
+// the system. For each, VMSpec.interfaces needs an entry with the same MAC address, which the command line adds.
+type InterfaceChanges struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The interfaces that the runner leaves out, at most 8.
+	MovedTaps []*MovedTap `protobuf:"bytes,1,rep,name=moved_taps,json=movedTaps,proto3" json:"moved_taps,omitempty"`
+	// Set if the guest keeps its interfaces, and has one more for its domains.
+	Ingress       *IngressInterface `protobuf:"bytes,2,opt,name=ingress,proto3" json:"ingress,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InterfaceChanges) Reset() {
+	*x = InterfaceChanges{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InterfaceChanges) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InterfaceChanges) ProtoMessage() {}
+
+func (x *InterfaceChanges) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InterfaceChanges.ProtoReflect.Descriptor instead.
+func (*InterfaceChanges) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *InterfaceChanges) GetMovedTaps() []*MovedTap {
+	if x != nil {
+		return x.MovedTaps
+	}
+	return nil
+}
+
+func (x *InterfaceChanges) GetIngress() *IngressInterface {
+	if x != nil {
+		return x.Ingress
+	}
+	return nil
+}
+
+// MovedTap is an element of microvm.interfaces that an interface on a network of the cluster replaces.
+type MovedTap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the element.
+	Tap string `protobuf:"bytes,1,opt,name=tap,proto3" json:"tap,omitempty"`
+	// The name of the network.
+	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
+	// The IPv4 address of the guest.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// A user has named the address. Otherwise each evaluation reads it from the guest's configuration.
+	NamedAddress bool `protobuf:"varint,4,opt,name=named_address,json=namedAddress,proto3" json:"named_address,omitempty"`
+	// The MAC address of the element.
+	Mac           string `protobuf:"bytes,5,opt,name=mac,proto3" json:"mac,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MovedTap) Reset() {
+	*x = MovedTap{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MovedTap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MovedTap) ProtoMessage() {}
+
+func (x *MovedTap) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MovedTap.ProtoReflect.Descriptor instead.
+func (*MovedTap) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *MovedTap) GetTap() string {
+	if x != nil {
+		return x.Tap
+	}
+	return ""
+}
+
+func (x *MovedTap) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *MovedTap) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *MovedTap) GetNamedAddress() bool {
+	if x != nil {
+		return x.NamedAddress
+	}
+	return false
+}
+
+func (x *MovedTap) GetMac() string {
+	if x != nil {
+		return x.Mac
+	}
+	return ""
+}
+
+// IngressInterface is on the network default. The guest only answers at it, and keeps its own routes and name servers.
+type IngressInterface struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The MAC address by which the guest finds the interface.
+	Mac string `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
+	// The range of the network, by which the guest routes its answers.
+	Cidr          string `protobuf:"bytes,2,opt,name=cidr,proto3" json:"cidr,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IngressInterface) Reset() {
+	*x = IngressInterface{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IngressInterface) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IngressInterface) ProtoMessage() {}
+
+func (x *IngressInterface) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IngressInterface.ProtoReflect.Descriptor instead.
+func (*IngressInterface) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *IngressInterface) GetMac() string {
+	if x != nil {
+		return x.Mac
+	}
+	return ""
+}
+
+func (x *IngressInterface) GetCidr() string {
+	if x != nil {
+		return x.Cidr
+	}
+	return ""
+}
+
 // ImportedPath is a share, or an image with an absolute path, that a disk of the VM has replaced.
 type ImportedPath struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3010,7 +3212,7 @@ type ImportedPath struct {
 
 func (x *ImportedPath) Reset() {
 	*x = ImportedPath{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3224,7 @@ func (x *ImportedPath) String() string {
 func (*ImportedPath) ProtoMessage() {}
 
 func (x *ImportedPath) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3237,7 @@ func (x *ImportedPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedPath.ProtoReflect.Descriptor instead.
 func (*ImportedPath) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ImportedPath) GetPath() string {
@@ -3110,7 +3312,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3324,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3337,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -3286,7 +3488,7 @@ type MicrovmActivation struct {
 
 func (x *MicrovmActivation) Reset() {
 	*x = MicrovmActivation{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3298,7 +3500,7 @@ func (x *MicrovmActivation) String() string {
 func (*MicrovmActivation) ProtoMessage() {}
 
 func (x *MicrovmActivation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3311,7 +3513,7 @@ func (x *MicrovmActivation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmActivation.ProtoReflect.Descriptor instead.
 func (*MicrovmActivation) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MicrovmActivation) GetProgram() string {
@@ -3373,7 +3575,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3587,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3600,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -3447,7 +3649,7 @@ type MicrovmMount struct {
 
 func (x *MicrovmMount) Reset() {
 	*x = MicrovmMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3661,7 @@ func (x *MicrovmMount) String() string {
 func (*MicrovmMount) ProtoMessage() {}
 
 func (x *MicrovmMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3674,7 @@ func (x *MicrovmMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmMount.ProtoReflect.Descriptor instead.
 func (*MicrovmMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MicrovmMount) GetSource() string {
@@ -3538,7 +3740,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3752,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3765,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -3677,7 +3879,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3891,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3904,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 // TapInterface is an interface of the host.
@@ -3718,7 +3920,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3730,7 +3932,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3743,7 +3945,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TapInterface) GetName() string {
@@ -3773,7 +3975,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3785,7 +3987,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3798,7 +4000,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3837,7 +4039,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4051,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4064,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3933,7 +4135,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4147,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4160,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -4037,7 +4239,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4251,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4264,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Share) GetTag() string {
@@ -4113,7 +4315,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4327,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[31]
+	mi := &file_blixard_v1_spec_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4340,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -4185,7 +4387,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4399,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[32]
+	mi := &file_blixard_v1_spec_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4412,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -4351,7 +4553,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[33]
+	mi := &file_blixard_v1_spec_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4565,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[33]
+	mi := &file_blixard_v1_spec_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4578,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{36}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -4388,7 +4590,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[34]
+	mi := &file_blixard_v1_spec_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4602,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[34]
+	mi := &file_blixard_v1_spec_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4615,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{37}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -4430,7 +4632,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[35]
+	mi := &file_blixard_v1_spec_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4442,7 +4644,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[35]
+	mi := &file_blixard_v1_spec_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4455,7 +4657,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{35}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -4478,7 +4680,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[36]
+	mi := &file_blixard_v1_spec_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4692,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[36]
+	mi := &file_blixard_v1_spec_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4705,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{36}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -4537,7 +4739,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[37]
+	mi := &file_blixard_v1_spec_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4549,7 +4751,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[37]
+	mi := &file_blixard_v1_spec_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4562,7 +4764,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{37}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -4842,7 +5044,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06source\":\n" +
 	"\x06Kernel\x12\x18\n" +
 	"\apackage\x18\x01 \x01(\tR\apackage\x12\x16\n" +
-	"\x06params\x18\x02 \x03(\tR\x06params\"\xfe\x01\n" +
+	"\x06params\x18\x02 \x03(\tR\x06params\"\xca\x02\n" +
 	"\x05Flake\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x1c\n" +
 	"\tattribute\x18\x03 \x01(\tR\tattribute\x12\x1d\n" +
@@ -4854,7 +5056,21 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"derivation\x12\x1f\n" +
 	"\vsource_node\x18\b \x01(\tR\n" +
 	"sourceNode\x122\n" +
-	"\aimports\x18\t \x03(\v2\x18.blixard.v1.ImportedPathR\aimports\"v\n" +
+	"\aimports\x18\t \x03(\v2\x18.blixard.v1.ImportedPathR\aimports\x12J\n" +
+	"\x11interface_changes\x18\x84\x11 \x01(\v2\x1c.blixard.v1.InterfaceChangesR\x10interfaceChanges\"\x7f\n" +
+	"\x10InterfaceChanges\x123\n" +
+	"\n" +
+	"moved_taps\x18\x01 \x03(\v2\x14.blixard.v1.MovedTapR\tmovedTaps\x126\n" +
+	"\aingress\x18\x02 \x01(\v2\x1c.blixard.v1.IngressInterfaceR\aingress\"\x87\x01\n" +
+	"\bMovedTap\x12\x10\n" +
+	"\x03tap\x18\x01 \x01(\tR\x03tap\x12\x18\n" +
+	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12#\n" +
+	"\rnamed_address\x18\x04 \x01(\bR\fnamedAddress\x12\x10\n" +
+	"\x03mac\x18\x05 \x01(\tR\x03mac\"8\n" +
+	"\x10IngressInterface\x12\x10\n" +
+	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x12\n" +
+	"\x04cidr\x18\x02 \x01(\tR\x04cidr\"v\n" +
 	"\fImportedPath\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\tR\x05image\x12\x1d\n" +
@@ -5054,7 +5270,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(DependencyCondition)(0),    // 0: blixard.v1.DependencyCondition
 	(Hypervisor)(0),             // 1: blixard.v1.Hypervisor
@@ -5086,32 +5302,35 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(*NixosModule)(nil),         // 27: blixard.v1.NixosModule
 	(*Kernel)(nil),              // 28: blixard.v1.Kernel
 	(*Flake)(nil),               // 29: blixard.v1.Flake
-	(*ImportedPath)(nil),        // 30: blixard.v1.ImportedPath
-	(*MicrovmConfig)(nil),       // 31: blixard.v1.MicrovmConfig
-	(*MicrovmActivation)(nil),   // 32: blixard.v1.MicrovmActivation
-	(*MicrovmVolume)(nil),       // 33: blixard.v1.MicrovmVolume
-	(*MicrovmMount)(nil),        // 34: blixard.v1.MicrovmMount
-	(*Interface)(nil),           // 35: blixard.v1.Interface
-	(*UserInterface)(nil),       // 36: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 37: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 38: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 39: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 40: blixard.v1.VolumeMount
-	(*Share)(nil),               // 41: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 42: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 43: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 44: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 45: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 46: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 47: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 48: blixard.v1.HTTPProbe
-	nil,                         // 49: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 50: blixard.v1.Container.LabelsEntry
-	nil,                         // 51: blixard.v1.Container.AnnotationsEntry
-	nil,                         // 52: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 53: blixard.v1.Program.EnvEntry
-	nil,                         // 54: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 55: google.protobuf.Duration
+	(*InterfaceChanges)(nil),    // 30: blixard.v1.InterfaceChanges
+	(*MovedTap)(nil),            // 31: blixard.v1.MovedTap
+	(*IngressInterface)(nil),    // 32: blixard.v1.IngressInterface
+	(*ImportedPath)(nil),        // 33: blixard.v1.ImportedPath
+	(*MicrovmConfig)(nil),       // 34: blixard.v1.MicrovmConfig
+	(*MicrovmActivation)(nil),   // 35: blixard.v1.MicrovmActivation
+	(*MicrovmVolume)(nil),       // 36: blixard.v1.MicrovmVolume
+	(*MicrovmMount)(nil),        // 37: blixard.v1.MicrovmMount
+	(*Interface)(nil),           // 38: blixard.v1.Interface
+	(*UserInterface)(nil),       // 39: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 40: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 41: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 42: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 43: blixard.v1.VolumeMount
+	(*Share)(nil),               // 44: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 45: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 46: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 47: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 48: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 49: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 50: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 51: blixard.v1.HTTPProbe
+	nil,                         // 52: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 53: blixard.v1.Container.LabelsEntry
+	nil,                         // 54: blixard.v1.Container.AnnotationsEntry
+	nil,                         // 55: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 56: blixard.v1.Program.EnvEntry
+	nil,                         // 57: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 58: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
@@ -5121,42 +5340,42 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	24, // 4: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
 	25, // 5: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
 	29, // 6: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	35, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	40, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	41, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	42, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	38, // 7: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	43, // 8: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	44, // 9: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	45, // 10: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	2,  // 11: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	3,  // 12: blixard.v1.VMSpec.template:type_name -> blixard.v1.TemplateUse
 	4,  // 13: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	5,  // 14: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	7,  // 15: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	43, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	49, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	55, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	46, // 16: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	52, // 17: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	58, // 18: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
 	6,  // 19: blixard.v1.VMSpec.on_lease_end:type_name -> blixard.v1.OnLeaseEnd
-	55, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	58, // 20: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
 	15, // 21: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
 	14, // 22: blixard.v1.VMSpec.start_after:type_name -> blixard.v1.Dependency
 	13, // 23: blixard.v1.Pod.containers:type_name -> blixard.v1.Container
 	17, // 24: blixard.v1.Container.image:type_name -> blixard.v1.ContainerImage
 	19, // 25: blixard.v1.Container.program:type_name -> blixard.v1.Program
 	22, // 26: blixard.v1.Container.disks:type_name -> blixard.v1.Disk
-	35, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
-	40, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
-	41, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
+	38, // 27: blixard.v1.Container.interfaces:type_name -> blixard.v1.Interface
+	43, // 28: blixard.v1.Container.volumes:type_name -> blixard.v1.VolumeMount
+	44, // 29: blixard.v1.Container.shares:type_name -> blixard.v1.Share
 	15, // 30: blixard.v1.Container.secrets:type_name -> blixard.v1.SecretMount
 	4,  // 31: blixard.v1.Container.restart_policy:type_name -> blixard.v1.RestartPolicy
-	55, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
-	43, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
+	58, // 32: blixard.v1.Container.stop_grace:type_name -> google.protobuf.Duration
+	46, // 33: blixard.v1.Container.health:type_name -> blixard.v1.Health
 	14, // 34: blixard.v1.Container.start_after:type_name -> blixard.v1.Dependency
-	50, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
-	51, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
+	53, // 35: blixard.v1.Container.labels:type_name -> blixard.v1.Container.LabelsEntry
+	54, // 36: blixard.v1.Container.annotations:type_name -> blixard.v1.Container.AnnotationsEntry
 	0,  // 37: blixard.v1.Dependency.condition:type_name -> blixard.v1.DependencyCondition
-	52, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	55, // 38: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
 	20, // 39: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
 	18, // 40: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
 	16, // 41: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	53, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	56, // 42: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
 	20, // 43: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
 	16, // 44: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
 	16, // 45: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
@@ -5165,43 +5384,46 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	13, // 48: blixard.v1.BootImage.containers:type_name -> blixard.v1.Container
 	16, // 49: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
 	23, // 50: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	54, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	57, // 51: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
 	26, // 52: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
 	27, // 53: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
 	28, // 54: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
 	16, // 55: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	31, // 56: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	30, // 57: blixard.v1.Flake.imports:type_name -> blixard.v1.ImportedPath
-	1,  // 58: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	39, // 59: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	33, // 60: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	34, // 61: blixard.v1.MicrovmConfig.mounts:type_name -> blixard.v1.MicrovmMount
-	32, // 62: blixard.v1.MicrovmConfig.activation:type_name -> blixard.v1.MicrovmActivation
-	34, // 63: blixard.v1.MicrovmVolume.origin:type_name -> blixard.v1.MicrovmMount
-	34, // 64: blixard.v1.MicrovmVolume.inner_shares:type_name -> blixard.v1.MicrovmMount
-	8,  // 65: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
-	9,  // 66: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
-	36, // 67: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	37, // 68: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	39, // 69: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	38, // 70: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	38, // 71: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	10, // 72: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	23, // 73: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	44, // 74: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	45, // 75: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	47, // 76: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	48, // 77: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	46, // 78: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	55, // 79: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	55, // 80: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	55, // 81: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	55, // 82: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	83, // [83:83] is the sub-list for method output_type
-	83, // [83:83] is the sub-list for method input_type
-	83, // [83:83] is the sub-list for extension type_name
-	83, // [83:83] is the sub-list for extension extendee
-	0,  // [0:83] is the sub-list for field type_name
+	34, // 56: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	33, // 57: blixard.v1.Flake.imports:type_name -> blixard.v1.ImportedPath
+	30, // 58: blixard.v1.Flake.interface_changes:type_name -> blixard.v1.InterfaceChanges
+	31, // 59: blixard.v1.InterfaceChanges.moved_taps:type_name -> blixard.v1.MovedTap
+	32, // 60: blixard.v1.InterfaceChanges.ingress:type_name -> blixard.v1.IngressInterface
+	1,  // 61: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	42, // 62: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	36, // 63: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	37, // 64: blixard.v1.MicrovmConfig.mounts:type_name -> blixard.v1.MicrovmMount
+	35, // 65: blixard.v1.MicrovmConfig.activation:type_name -> blixard.v1.MicrovmActivation
+	37, // 66: blixard.v1.MicrovmVolume.origin:type_name -> blixard.v1.MicrovmMount
+	37, // 67: blixard.v1.MicrovmVolume.inner_shares:type_name -> blixard.v1.MicrovmMount
+	8,  // 68: blixard.v1.MicrovmMount.kind:type_name -> blixard.v1.MountKind
+	9,  // 69: blixard.v1.MicrovmMount.obstacle:type_name -> blixard.v1.ImportObstacle
+	39, // 70: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	40, // 71: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	42, // 72: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	41, // 73: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	41, // 74: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	10, // 75: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	23, // 76: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	47, // 77: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	48, // 78: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	50, // 79: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	51, // 80: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	49, // 81: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	58, // 82: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	58, // 83: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	58, // 84: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	58, // 85: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	86, // [86:86] is the sub-list for method output_type
+	86, // [86:86] is the sub-list for method input_type
+	86, // [86:86] is the sub-list for extension type_name
+	86, // [86:86] is the sub-list for extension extendee
+	0,  // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -5226,12 +5448,12 @@ func file_blixard_v1_spec_proto_init() {
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[24].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[27].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[32].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[35].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -5244,7 +5466,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   44,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

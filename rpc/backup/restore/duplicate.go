@@ -174,6 +174,10 @@ func (p *plan) adviseOnInseparable(planned *plannedVM) string {
 
 // whyInseparable returns why a VM can't be restored apart from its original, or "".
 func (p *plan) whyInseparable(vm *logv1.VM) string {
+	// A duplicate gets other addresses, so its guest would have no network. A trial restore keeps them.
+	if moved := vm.Spec.GetFlake().GetInterfaceChanges().GetMovedTaps(); len(moved) > 0 {
+		return text.Sentence(text.HasMovedTap.With(moved[0].Tap))
+	}
 	if p.req.Isolated {
 		return text.Sentence(record.WhyNotIsolable(vm))
 	}

@@ -152,7 +152,7 @@ func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) er
 	case *blixardv1.VolumeDocument:
 		f.Volumes = append(f.Volumes, &Volume{Resource: resource, Spec: message.Spec, PerReplica: message.PerReplica})
 	case *blixardv1.NetworkDocument:
-		f.Networks = append(f.Networks, &Network{Resource: resource, Spec: message.Spec})
+		f.Networks = append(f.Networks, NetworkOf(message, at))
 	case *blixardv1.SecretDocument:
 		value, err := f.readSecret(message, dir)
 		f.Secrets = append(f.Secrets, &Secret{Resource: resource, Value: value})
@@ -190,6 +190,11 @@ func resourceOf(message namedMessage, at Position) Resource {
 		resource.External = doc.GetExternal()
 	}
 	return resource
+}
+
+// NetworkOf returns the network that a spec file or a flake declares.
+func NetworkOf(doc *blixardv1.NetworkDocument, at Position) *Network {
+	return &Network{Resource: resourceOf(doc, at), Spec: doc.Spec}
 }
 
 func (f *projectReader) readSecret(d *blixardv1.SecretDocument, dir string) ([]byte, error) {

@@ -47,6 +47,7 @@ type Cmd struct {
 
 	TakeOver  string   `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with the files of DIR/NAME (default /var/lib/microvms)."`
 	Unshare   []string `sep:"none" placeholder:"PATH" help:"With --take-over: copy this share or image of the host into a disk. Repeatable."`
+	MoveTap   []string `sep:"none" placeholder:"TAP=NETWORK[,ADDRESS]" help:"Replace this tap of a NixOS VM by a network of the cluster. Repeatable."`
 	BuildHere bool     `help:"Build the VMs of a flake on this machine, and send the hosts the results. With --dry-run, show what they change."`
 	Nix       string   `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for a local flake, --build-here or the flags of Nix (default: found in PATH)." predictor:"file"`
 	BootFlags

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -42,13 +44,19 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 		selection.Deployed[name] = vm.Spec.GetFlake().Attribute
 		imports[name] = &blixardv1.ImportedPaths{Paths: c.keptImports(cli, name, vm, vm.Spec.GetFlake())}
 	}
-	result, err := c.evaluateFlake(cli, flake, selection, imports)
+	req := &blixardv1.EvaluateFlakeRequest{Require: c.Require, Selection: selection, Imports: imports}
+	keepInterfaceChanges(req, existing)
+	result, err := c.evaluateFlake(cli, flake, req)
+	if err != nil {
+		return err
+	}
+	hasNewInterfaces, err := c.changeInterfaces(cli, src, flake, result, req)
 	if err != nil {
 		return err
 	}
 	hasNewImports, err := c.addImports(cli, result, existing, imports)
-	if err == nil && hasNewImports {
-		result, err = c.evaluateFlake(cli, flake, selection, imports)
+	if err == nil && (hasNewImports || hasNewInterfaces) {
+		result, err = c.evaluateFlake(cli, flake, req)
 	}
 	if err != nil {
 		return err
@@ -84,7 +92,7 @@ func (c *Cmd) readFlake(cli *cmdclient.Client, src *source) error {
 	return nil
 }
 
-// identifyFlake sets the name of a flake's project, and returns the result of flakeServices for it.
+// identifyFlake sets the name and the networks of a flake's project, and returns the result of flakeServices for it.
 func (c *Cmd) identifyFlake(cli *cmdclient.Client, src *source, flake *draft.Flake) (map[string]*blixardv1.VM, error) {
 	named, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: c.Require, OnlySummary: true})
 	if err != nil {
@@ -93,6 +101,7 @@ func (c *Cmd) identifyFlake(cli *cmdclient.Client, src *source, flake *draft.Fla
 	if err := c.nameProject(src, named.Summary.Project); err != nil {
 		return nil, err
 	}
+	src.project.Networks = declaredNetworks(named.Summary)
 	return flakeServices(cli, src.project.Name)
 }
 
@@ -175,11 +184,9 @@ func (c *Cmd) outlineFlake(cli *cmdclient.Client, src *source) error {
 	return nil
 }
 
-// evaluateFlake evaluates the selected VMs, each for the system of the hosts that it requires. imports are by service.
-func (c *Cmd) evaluateFlake(
-	cli *cmdclient.Client, flake *draft.Flake, selection *blixardv1.VMSelection, imports map[string]*blixardv1.ImportedPaths,
-) (*eval.Result, error) {
-	result, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: c.Require, Selection: selection, Imports: imports})
+// evaluateFlake evaluates the selected VMs, each for the system of the hosts that it requires.
+func (c *Cmd) evaluateFlake(cli *cmdclient.Client, flake *draft.Flake, req *blixardv1.EvaluateFlakeRequest) (*eval.Result, error) {
+	result, err := flake.Evaluate(cli, req)
 	if err != nil {
 		return nil, err
 	}
@@ -199,8 +206,11 @@ func (c *Cmd) evaluateFlake(
 			continue
 		}
 
-		attributes := map[string]string{vm.Name: vm.Spec.GetFlake().Attribute}
-		other, err := flake.Evaluate(cli, &blixardv1.EvaluateFlakeRequest{Require: require, Attributes: attributes, Imports: imports})
+		single := proto.CloneOf(req)
+		single.Require = require
+		single.Selection = nil
+		single.Attributes = map[string]string{vm.Name: vm.Spec.GetFlake().Attribute}
+		other, err := flake.Evaluate(cli, single)
 		if err != nil {
 			return nil, err
 		}
@@ -309,6 +319,7 @@ func (c *Cmd) addFlakeVM(cli *cmdclient.Client, src *source, flake *draft.Flake,
 	if err := draft.CheckShares(cli, vm.Name, vm.Spec, existing); err != nil {
 		return err
 	}
+	draft.AttachInterfaces(vm.Spec, nil)
 	flake.WarnAboutVM(cli, vm, existing, c.TakeOver != "")
 	src.setFlakeOf(vm.Name, flake)
 	src.project.Services = append(src.project.Services, &rollout.Service{

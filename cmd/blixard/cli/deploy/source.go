@@ -218,6 +218,9 @@ func (c *Cmd) loadFiles(ctx context.Context, src *source, files, named []string)
 	if c.TakeOver != "" || c.flakeHost() != "" || (hasFlagForNixOS && !isSpec) {
 		return failure.Usagef("#HOST, --build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
 	}
+	if len(c.MoveTap) > 0 {
+		return failure.Usagef("--move-tap is for flakes, and the source is %s", files[0])
+	}
 
 	// All spec files of a directory are one source.
 	src.origin = project.RealPath(files[0])

@@ -32,6 +32,9 @@ type VM struct {
 	DetachPaths    []string
 	ReuseOriginals []string
 
+	// movedTaps are those of --move-tap.
+	movedTaps []*blixardv1.MovedTap
+
 	// DryRun keeps Prepare from sending a flake.
 	DryRun       bool
 	FlakeOptions FlakeOptions
@@ -68,11 +71,15 @@ func Of(vm *blixardv1.VM) *VM {
 	return d
 }
 
-// Replace makes the draft of a file an update of a VM, which may be nil. The VM keeps the shares that have become its disks.
+// Replace makes the draft of a file an update of a VM, which may be nil. The VM keeps the shares that have become its disks,
+// and the changes of its interfaces.
 func (d *VM) Replace(vm *blixardv1.VM) {
 	d.Existing = vm
 	if flake := d.Spec.GetFlake(); flake != nil && len(flake.Imports) == 0 {
 		flake.Imports = proto.CloneOf(vm.GetSpec()).GetFlake().GetImports()
+	}
+	if flake := d.Spec.GetFlake(); flake != nil && flake.InterfaceChanges == nil {
+		flake.InterfaceChanges = proto.CloneOf(vm.GetSpec().GetFlake().GetInterfaceChanges())
 	}
 }
 
@@ -95,10 +102,11 @@ func (d *VM) LocateRefusal(err error) error {
 	return d.Locate(apierr.PublicDetail(detail))
 }
 
-// SetFlake parses REF[#ATTR] as Nix does. The VM keeps its imports.
+// SetFlake parses REF[#ATTR] as Nix does. The VM keeps its imports, and the changes of its interfaces.
 func (d *VM) SetFlake(flag, text string) error {
 	ref, attribute, _ := strings.Cut(text, "#")
 	flake := &blixardv1.Flake{Ref: cmp.Or(ref, "."), Attribute: attribute, Imports: d.Spec.GetFlake().GetImports()}
+	flake.InterfaceChanges = d.Spec.GetFlake().GetInterfaceChanges()
 	d.Spec.Source = &blixardv1.VMSpec_Flake{Flake: flake}
 	d.evaluated = nil
 	return checkFlakeRef(flag+" "+text, flake.Ref)

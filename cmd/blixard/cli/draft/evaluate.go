@@ -170,8 +170,9 @@ func evaluateBatch(cli *cmdclient.Client, flake *Flake, drafts []*VM) error {
 	for _, d := range drafts {
 		req.Attributes[d.Name] = d.Spec.GetFlake().Attribute
 		req.Imports[d.Name] = &blixardv1.ImportedPaths{Paths: d.Spec.GetFlake().Imports}
+		SetInterfaceChanges(req, d.Name, d.Spec.GetFlake().InterfaceChanges)
 	}
-	result, err := flake.Evaluate(cli, req)
+	result, err := evaluateWithInterfaces(cli, flake, req, drafts)
 	if err != nil {
 		return err
 	}
@@ -192,7 +193,9 @@ func evaluateBatch(cli *cmdclient.Client, flake *Flake, drafts []*VM) error {
 		}
 		flake.WarnAboutVM(cli, vm, d.Existing, d.TakeOver != nil)
 
+		earlier := d.Spec.GetFlake().InterfaceChanges
 		d.Spec.Source = vm.Spec.Source
+		AttachInterfaces(d.Spec, earlier)
 		d.Flake = flake
 		d.FlakeVM = vm
 		d.evaluated = proto.CloneOf(d.Spec.GetFlake())

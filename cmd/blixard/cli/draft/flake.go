@@ -285,6 +285,7 @@ func (f *Flake) Provide(cli *cmdclient.Client, name string, spec *blixardv1.VMSp
 		Attributes: map[string]string{name: flake.Attribute},
 		Imports:    map[string]*blixardv1.ImportedPaths{name: {Paths: flake.Imports}},
 	}
+	SetInterfaceChanges(req, name, flake.InterfaceChanges)
 
 	// The request evaluates only if the derivation is gone. No root protects that on this machine, so a garbage
 	// collection may also delete it during the first attempt.

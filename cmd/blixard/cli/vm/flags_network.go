@@ -52,6 +52,9 @@ func (f *SpecFlags) applyNetworks(d *draft.VM) error {
 	if err := parseList(&spec.Interfaces, f.Network, parseInterface); err != nil {
 		return err
 	}
+	if len(f.Network) > 0 { // the guest's configuration relies on a moved tap
+		draft.AttachInterfaces(spec, nil)
+	}
 	needsNetwork := len(ports) > 0 || len(aliases) > 0 || hasAddress
 	if needsNetwork {
 		first := ensureNetwork(spec)

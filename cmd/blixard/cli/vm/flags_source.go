@@ -14,10 +14,11 @@ import (
 
 // SourceFlags select the system that a VM runs, in 'vm create' and 'vm update'. The source of run is its argument.
 type SourceFlags struct {
-	Image        string  `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
-	Flake        string  `placeholder:"REF[#ATTR]" help:"${spec_flake_help}"`
-	Prebuild     *uint32 `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 1)."`
-	BackupSystem *bool   `negatable:"" help:"Include the system that Nix has built in the backups (default true)."`
+	Image        string   `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
+	Flake        string   `placeholder:"REF[#ATTR]" help:"${spec_flake_help}"`
+	MoveTap      []string `sep:"none" placeholder:"TAP=NETWORK[,ADDRESS]" help:"With --flake: replace this tap by a network of the cluster. Repeatable."`
+	Prebuild     *uint32  `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 1)."`
+	BackupSystem *bool    `negatable:"" help:"Include the system that Nix has built in the backups (default true)."`
 	BootFlags
 	Process bool `help:"Run the program after -- without isolation instead of a VM."`
 }
@@ -39,6 +40,13 @@ func (f *SourceFlags) applySource(d *draft.VM, argv []string) error {
 	takesArguments := f.Image != "" || f.Process
 	if len(argv) > 0 && !takesArguments {
 		return &failure.Failure{Code: failure.ExitUsage, What: "unexpected argument " + argv[0], Next: adviseOnProgram(d.Spec)}
+	}
+
+	if len(f.MoveTap) > 0 && f.Flake == "" {
+		return failure.Usagef("--move-tap requires --flake, because the VM needs another runner")
+	}
+	if err := d.MoveTaps(f.MoveTap); err != nil {
+		return err
 	}
 
 	draft.SetIfGiven(&d.Spec.Prebuild, f.Prebuild)

@@ -223,7 +223,8 @@ func (x *HostQuery) GetTaps() []*GuestTap {
 // GuestTap is an element of microvm.interfaces with the type tap, macvtap or bridge.
 type GuestTap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The name of the interface on the host.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The bridge or other link to which the runner attaches the interface; empty: the host must attach it.
 	Link          string `protobuf:"bytes,2,opt,name=link,proto3" json:"link,omitempty"`
 	unknownFields protoimpl.UnknownFields

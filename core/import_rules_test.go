@@ -28,7 +28,7 @@ var groups = []struct{ name, dirs string }{
 	{"the rules of the state", "core/access core/backup core/copies core/index core/lifecycle core/member core/network core/panics core/placement core/record " +
 		"core/schedule core/sorted core/text core/vmspec"},
 	{"the executor", "vmm/executor"},
-	{"the parts of a host", "vmm vmm/executor/isolate vmm/executor/migrate vmm/executor/vfio"},
+	{"the parts of a host", "vmm vmm/executor/isolate vmm/executor/migrate vmm/executor/oldservice vmm/executor/vfio"},
 	{"foundations", "nixflake proto vmm/ctxtime vmm/distro vmm/durable vmm/mark vmm/procfile vmm/testtier"},
 }
 

@@ -35,6 +35,7 @@ var frequentProcedures = map[string]bool{
 	blixardv1connect.GuestServiceWriteVMConsoleProcedure: true,
 	blixardv1connect.SessionServiceRenewSessionProcedure: true,
 	hostv1connect.HostServiceInspectDomainsProcedure:     true,
+	hostv1connect.HostServiceKeepBlocksProcedure:         true,
 	hostv1connect.HostServiceSaveTailsProcedure:          true,
 	hostv1connect.HostServiceMergeKeyringsProcedure:      true,
 }

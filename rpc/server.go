@@ -83,6 +83,8 @@ type Server struct {
 	Ingress *ingress.Monitor
 	// Conditions watches the file systems of the volumes, and the certificates of the nodes. The daemon runs it on a server.
 	Conditions *condition.Monitor
+	// Originals keeps the old services of taken-over VMs blocked, and watches them. The daemon runs it on a server.
+	Originals *condition.Originals
 
 	auditor *gate.Auditor
 	// stop ends the streams.
@@ -116,7 +118,11 @@ func NewServer(cfg Config) *Server {
 	s.Recovery = &recovery.Worker{Store: store, Changes: changes, Hosts: s.Hosts, Repositories: s.Repositories, Log: cfg.Log}
 	s.Ingress = &ingress.Monitor{Store: store, Hosts: s.Hosts}
 	s.Conditions = &condition.Monitor{Store: store, Hosts: s.Hosts}
-	s.Notifier = alert.Notifier{Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Conditions: s.Conditions, Survey: cfg.Survey, Log: cfg.Log}
+	s.Originals = &condition.Originals{Store: store, Hosts: s.Hosts}
+	s.Notifier = alert.Notifier{
+		Store: store, Changes: changes, Keys: s.Keys, Ingress: s.Ingress, Conditions: s.Conditions, Originals: s.Originals,
+		Survey: cfg.Survey, Log: cfg.Log,
+	}
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
 
 	s.Routes = s.routes(stopping, cfg, store, changes)

@@ -32,6 +32,9 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	if node.Host == nil {
 		return refuseField("take_over.node", text.TargetNotHost, takeOver.Node)
 	}
+	if node.MaxClusterVersion < blockingClusterVersion {
+		return refuseField("take_over.node", text.TakeOverOnOldHost, node.Name)
+	}
 	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)); refusal != nil {
 		return refusal
 	}

@@ -7,8 +7,16 @@ var (
 		"may have other data in %[1]s ('blixard serve --shared-path %[1]s' declares that it has the same files)", "")
 	HostPathNotMounted = define("HostPathNotMounted",
 		"may not have mounted %[1]s, because its shared path lacks the file .blixard-shared or does not respond", "")
-	TiedByShare      = define("TiedByShare", "the VM uses %[1]s on %[2]s, and the same path on another host has other data", "")
-	TiedByTakeOver   = define("TiedByTakeOver", "the VM takes over %[1]s on %[2]s, and has not run there yet", "")
+	TiedByShare       = define("TiedByShare", "the VM uses %[1]s on %[2]s, and the same path on another host has other data", "")
+	TiedByTakeOver    = define("TiedByTakeOver", "the VM takes over %[1]s on %[2]s, and has not run there yet", "")
+	TakeOverOnOldHost = define("TakeOverOnOldHost", "%[1]s has a version of Blixard that can't block the old service of a take-over",
+		"upgrade %[1]s first")
+	BlockHasVM = define("BlockHasVM", "%[1]s could run beside the VM %[2]s, also if that is stopped or on another host",
+		"save the data that you need, and delete the VM and its disks with 'blixard vm delete %[2]s'")
+	BlockHasDeletedVM = define("BlockHasDeletedVM", "the VM %[2]s is still being deleted, so it could run beside %[1]s: %[3]s",
+		"repeat the command when the VM is gone")
+	BlockAwaitsRestore = define("BlockAwaitsRestore", "the cluster was restored, and one of its old machines may still run the VM of %[1]s",
+		"finish the restore first: 'blixard cluster status' shows the next step")
 	ShareHostRemoved = define("ShareHostRemoved",
 		"the VM has used %[2]s on a host that was removed; restore or create that path on another host, and run 'blixard vm restart %[1]s'", "")
 	RollbackWithoutShare = define("RollbackWithoutShare", "that spec has used %[2]s on a host that the VM %[1]s has left",

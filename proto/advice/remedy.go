@@ -21,6 +21,7 @@ type RemedyName string
 
 // The remedies, whose sentences are below.
 const (
+	AllowBlock        RemedyName = "RemedyAllowBlock"
 	CreateDirectory   RemedyName = "RemedyCreateDirectory"
 	CreateImage       RemedyName = "RemedyCreateImage"
 	DisableAutostart  RemedyName = "RemedyDisableAutostart"
@@ -43,6 +44,7 @@ const (
 
 // Each value of a sentence is a word of a command.
 var sentences = map[RemedyName]string{
+	AllowBlock:        "on NixOS, rebuild the host with the newest module services.blixard; elsewhere, let the daemon write to /etc/systemd/system.control as root",
 	CreateDirectory:   "mount or restore it, or begin with an empty directory: mkdir -p %[1]s",
 	CreateImage:       "mount or restore it, or create a new image with truncate and mkfs",
 	DisableAutostart:  "set autostart = false in microvm.vms, or remove the VM from microvm.autostart",

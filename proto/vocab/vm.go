@@ -100,7 +100,7 @@ const (
 	BootFailed    VMReason = "BootFailed"    // the hypervisor could not start the guest, or a running guest can't reach its default target
 	BootTimedOut  VMReason = "BootTimedOut"  // the instance was killed, because it did not become ready in time
 	StartFailed   VMReason = "StartFailed"   // the host could not start the hypervisor
-	OriginalOn    VMReason = "OriginalOn"    // the same VM runs on the host under microvm.nix, or is enabled there
+	OriginalOn    VMReason = "OriginalOn"    // the same VM runs on the host under microvm.nix, or is not kept from starting there
 	PortTaken     VMReason = "PortTaken"     // another program uses a forwarded host port
 	CopyLost      VMReason = "CopyLost"      // the start found a copy shrunk or outdated, so the VM moves to another copy, if there is one
 	Starved       VMReason = "Starved"       // the instance exceeded its memory limit on the host

@@ -36,6 +36,7 @@ type Notifier struct {
 	Log     *slog.Logger
 
 	Conditions *condition.Monitor
+	Originals  *condition.Originals
 
 	recent recentAlerts
 

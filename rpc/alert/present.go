@@ -18,6 +18,7 @@ func (n *Notifier) collect(ctx context.Context, view *cluster.State, status core
 		Collect(view, n.Survey.Forecast(ctx, view), n.Ingress.Certificates(), now),
 		OfVolumes(view, report),
 		OfExpiry(view, report, now),
+		ofOriginals(view, n.Originals.Latest()),
 	)
 }
 

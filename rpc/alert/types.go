@@ -30,6 +30,9 @@ const (
 
 	upgradeUnfinished = "UpgradeUnfinished"
 
+	originalActive     = "OriginalActive"
+	originalNotBlocked = "OriginalNotBlocked"
+
 	certificateMissing  = "CertificateMissing"
 	certificateExpiring = "CertificateExpiring"
 )
@@ -73,6 +76,9 @@ var Types = map[string]Type{
 
 	// The admin who has upgraded the last node may be about to raise the version.
 	upgradeUnfinished: {15 * time.Minute, "All nodes are upgraded, but the cluster version is not raised. The message names the repairs that wait for that."},
+
+	originalActive:     {0, "The old service of a VM that was taken over from microvm.nix is active, or its runner was started by hand."},
+	originalNotBlocked: {0, "A host can't block the old service of a VM that was taken over from microvm.nix."},
 
 	// By default, an absent copy is replaced after 10 minutes.
 	copyMissing: {15 * time.Minute, "A volume has fewer in-sync copies than it should."},

@@ -1,5 +1,6 @@
 // Package condition finds out how full the volumes are, whether their file systems are damaged, and when the
-// certificates of the nodes expire. The API, the metrics and the alerts use that.
+// certificates of the nodes expire. The API, the metrics and the alerts use that. Originals does the same for the old
+// services of taken-over VMs.
 //
 //	the state: which host has which volume ──► Monitor ◄── each node, which reads its own files
 //

@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -64,12 +65,22 @@ func serviceNotes(g *rollout.Group) (notes []string) {
 	if recreates || findMoved(g) != nil {
 		notes = append(notes, g.Name+" gets a new writable layer: only the files in its volumes stay.")
 	}
+	if g.TakeOver != nil && slices.ContainsFunc(g.VMs, (*rollout.Change).Creates) {
+		notes = append(notes, DescribeBlock(g.TakeOver))
+	}
 	for _, c := range g.VMs {
 		if c.Creates() && g.Pod == nil && !strings.HasPrefix(c.Name, g.Name) {
 			return append(notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, c.Name))
 		}
 	}
 	return notes
+}
+
+// DescribeBlock returns what a take-over does to the old service, and what its user must do.
+func DescribeBlock(takeOver *blixardv1.TakeOver) string {
+	service := bootspec.OriginalService(takeOver.Directory)
+	return fmt.Sprintf("The take-over blocks %s on %s, even with autostart, until '%s'. If it still runs, stop it there with '%s'.",
+		service, takeOver.Node, advice.Command{"blixard", "node", "unblock", takeOver.Node, service}, advice.Command{"systemctl", "stop", service})
 }
 
 // statesOfVerbs has the state of an item by the first word in the name of its request.

@@ -19,7 +19,7 @@ var notExports = []string{
 	"CreateCluster", "JoinCluster", "RejoinCluster", "RestoreCluster", "RecoverCluster", "RestoreBackup", "RestoreDisk",
 	"CreateToken", "ReplaceAuthority", "DeleteBackups",
 	// These return only progress, or a resource that viewers can read too.
-	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk", "UploadClosure",
+	"UploadImage", "PullImage", "ImportImage", "PrefetchImage", "WriteVolume", "DeleteOrphanedDisk", "UploadClosure", "UnblockService",
 	// Their handlers record an audit event, with the VM.
 	"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole",
 	// These return names, plans and statistics.

@@ -40,7 +40,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListOrphanedDisks", "GetAddress", "ListAddresses",
 		"GetSecret", "ListSecrets", "GetBackupStatus", "ListBackups", "ListAlerts", "GetIngress", "CheckFirewalls",
-		"ReadStatsHistory", "GetLock", "GetOrphanedDisk", "ForecastTrash", "MeasureSpace", "GetCheckerImage",
+		"ReadStatsHistory", "GetLock", "GetOrphanedDisk", "ForecastTrash", "MeasureSpace", "GetCheckerImage", "ListBlockedServices",
 		"EnsureHostKey", // a new key requires more
 	},
 	access.Operate: {
@@ -63,7 +63,7 @@ var methodRights = invertRights(map[access.Right][]string{
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "UpdateAddress", "DeleteAddress",
 		"EnableBackups", "DisableBackups", "AcceptBackupLoss", "GetRecoverySheet", "RestoreBackup", "RestoreDisk", "SetWebhook", "AcceptNodeAddresses",
-		"GetProjectFiles", "ResumePruning", "DeleteBackups", "MeasureShares", "ReadShare",
+		"GetProjectFiles", "ResumePruning", "DeleteBackups", "MeasureShares", "ReadShare", "UnblockService",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority", "VerifyRevocations",
 	},
 })

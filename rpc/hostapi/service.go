@@ -40,6 +40,7 @@ type Host struct {
 	Stats      Stats
 	Space      Space
 	Conditions Conditions
+	Blocks     Blocks
 }
 
 // service answers the calls for the logs, disks and artifacts on this host (HostService).

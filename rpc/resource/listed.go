@@ -133,6 +133,9 @@ var listedFields = listFields(map[string]string{
 	"FirewallFinding":      "nodes reason message command",
 
 	// Nodes.
+	"BlockedService":              "node service directory vm vm_uid",
+	"ListBlockedServicesResponse": "unreachable_nodes",
+
 	"Node": "name uid labels",
 	"NodeStatus": "address version message reason details shared_paths unreachable_peers cgroup_controllers vote_message " +
 		"freeze_message unaccepted_addresses",

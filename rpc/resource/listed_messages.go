@@ -74,7 +74,7 @@ var listedAlerts = []string{
 }
 
 // alertsWithCause have a message that begins with a sentence of Blixard.
-var alertsWithCause = []string{"VMDown", "VMUnhealthy", "KernelFailed", "CertificateMissing", "CertificateExpiring"}
+var alertsWithCause = []string{"VMDown", "VMUnhealthy", "KernelFailed", "CertificateMissing", "CertificateExpiring", "OriginalActive", "OriginalNotBlocked"}
 
 // withoutCause returns a message of the form "PROBLEM: CAUSE" with a hidden cause.
 func withoutCause(message string) string {

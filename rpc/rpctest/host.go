@@ -314,3 +314,12 @@ func (*EchoMigrations) ExportVolume(_ context.Context, uid string, migration uin
 	_, err := fmt.Fprint(w, uid, " ", migration, " ", volume)
 	return err
 }
+
+// noBlocks implements hostapi.Blocks for a node without microvm.nix.
+type noBlocks struct{}
+
+func (noBlocks) KeepBlocks(context.Context, []*blixardv1.BlockedService) ([]*blixardv1.BlockedService, error) {
+	return nil, nil
+}
+
+func (noBlocks) LiftBlock(context.Context, string, string) error { return nil }

@@ -290,6 +290,7 @@ func (n *Node) newServer(t testing.TB, callerKey string) {
 			Migrations: n.Migrations,
 			Space:      n.Artifacts,
 			Conditions: n.Conditions,
+			Blocks:     noBlocks{},
 		},
 		Guests:     n.Guests,
 		Containers: n.Containers,

@@ -32,6 +32,8 @@ type Config struct {
 
 	// StateDir holds persistent data, and belongs to this daemon only.
 	StateDir string
+	// BlockDir has the blocks of microvm.nix's services, which outlast StateDir; empty: a directory in StateDir.
+	BlockDir string
 	// TemplateDir has the templates, and may be shared by daemons; empty: a directory in StateDir.
 	TemplateDir string
 	// RunRoot is on tmpfs, and the same for all daemons of this machine; empty:

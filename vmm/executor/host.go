@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/executor/isolate"
 	"github.com/blixard/blixard/vmm/executor/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/executor/oldservice"
 	"github.com/blixard/blixard/vmm/executor/vfio"
 	"github.com/blixard/blixard/vmm/guest/guestconn"
 	"github.com/blixard/blixard/vmm/network/caddy"
@@ -81,6 +82,7 @@ type Host struct {
 	snapshots    *storage.Snapshots
 	orphans      *storage.Orphans
 	templates    *templates.Store
+	blocks       *oldservice.Blocks
 
 	mu     sync.Mutex
 	closed bool
@@ -128,7 +130,7 @@ func New(cfg Config) (*Host, error) {
 	return h, nil
 }
 
-// createStores creates the managers of volumes, snapshots, orphaned disks and templates.
+// createStores creates the managers of volumes, snapshots, orphaned disks, templates and blocked services.
 func (h *Host) createStores() {
 	state := h.cfg.StateDir
 	h.disks = storage.New(storage.Config{
@@ -146,6 +148,7 @@ func (h *Host) createStores() {
 
 	templateDir := cmp.Or(h.cfg.TemplateDir, filepath.Join(state, "templates"))
 	h.templates = templates.NewStore(templateDir, h.cfg.Log)
+	h.blocks = oldservice.New(cmp.Or(h.cfg.BlockDir, filepath.Join(state, "blocked")), h.cfg.ClusterID)
 }
 
 // undoNew releases the parts that a failed New has opened.

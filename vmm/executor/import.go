@@ -143,7 +143,7 @@ func (v *vm) importOriginals(ctx context.Context, assignment *logv1.Assignment) 
 		return err
 	}
 	if assignment.TakeOver != "" {
-		if err := checkOriginalIsOff(ctx, assignment.TakeOver); err != nil {
+		if err := v.h.claimOldService(ctx, assignment, assignment.TakeOver); err != nil {
 			return fmt.Errorf("can't take over %s: %w", assignment.TakeOver, err)
 		}
 	}

@@ -86,7 +86,7 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 	}
 
 	// The refusal counts as an attempt, so that a deploy which has restarted the VM reports it.
-	if err := checkNoOriginalIsOn(ctx, action.Assignment); err != nil {
+	if err := v.h.checkNoOriginalIsOn(ctx, action.Assignment); err != nil {
 		return v.refuseNixStart(rec, vocab.OriginalOn, err)
 	}
 	if err := v.checkTakeOverIsComplete(ctx, action.Assignment); err != nil {

@@ -184,7 +184,7 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 	}
 
 	checkUnused := func() error {
-		if err := checkOriginalIsOff(ctx, dir); err != nil {
+		if err := h.claimOldService(ctx, assignment, dir); err != nil {
 			return err
 		}
 		return storage.CheckDisksUnlocked(vfs.OS, resolved)

@@ -286,7 +286,7 @@ func (d *daemon) newServer() *rpc.Server {
 		Membership: d,
 		Host: hostapi.Host{
 			Artifacts: d.store, Logs: host, Disks: host, Imports: host, Nix: host, Migrations: host, Ingress: host, Stats: host,
-			Space: d, Conditions: host, Shares: host,
+			Space: d, Conditions: host, Shares: host, Blocks: host,
 		},
 		Guests:     host,
 		GrantShare: host.grantShare,

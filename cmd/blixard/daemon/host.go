@@ -49,6 +49,7 @@ func (d *daemon) openHost(id core.Identity, in *loop.Inbox, builder *nix.Builder
 		HostID:      strconv.FormatUint(id.ID, 10),
 		Version:     d.cfg.Version,
 		StateDir:    filepath.Join(d.cfg.DataDir, hostDir),
+		BlockDir:    filepath.Join(d.cfg.DataDir, blockDir),
 		RunRoot:     d.cfg.RunDir,
 		TemplateDir: d.cfg.TemplateDir,
 		Store:       d.store,

@@ -210,6 +210,7 @@ func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Ident
 	start("alerts", d.server.Notifier.Run)
 	start("ingress", d.server.Ingress.Run)
 	start("conditions", d.server.Conditions.Run)
+	start("old services", d.server.Originals.Run)
 	if wasRestored := id.Generation > 1; wasRestored {
 		start("old machines", func(ctx context.Context) { hostapi.CallOldMachines(ctx, d, d.tls) })
 		start("recovery", d.server.Recovery.Run)

@@ -8,6 +8,7 @@ var sweptDirs = []string{
 	".",
 	"tls",
 	"nix/roots/*",
+	blockDir,
 	hostDir,
 	hostDir + "/paths",
 	hostDir + "/vms/*",

@@ -132,7 +132,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			change(i, n)
 			script := fmt.Sprintf("set -e; umask 027; mount --bind %[1]s/passwd /etc/passwd; mount --bind %[1]s/group /etc/group; mount --bind %[1]s/srv /srv; ", dir)
 			for _, path := range append(unit.ReadWritePaths, "/tmp", filepath.Dir(dir), n.RunDir) {
-				script += fmt.Sprintf("mount --bind %[1]s %[1]s; ", strings.TrimPrefix(path, "-"))
+				script += fmt.Sprintf("[ ! -e %[1]s ] || mount --bind %[1]s %[1]s; ", strings.TrimPrefix(path, "-"))
 			}
 			script += `mount -t tmpfs none /run; ` // QEMU's virtiofsd has its PID file there
 			script += `mount -o remount,bind,ro /srv; mount -o remount,bind,ro /; exec "$@"`

@@ -116,7 +116,7 @@ func TestMovedTapsSurviveTheirHost(t *testing.T) {
 	t.Parallel()
 	o := newOverlay(t, threeHosts...)
 	c := &microvmHosts{nixCluster: newNixCluster(t), root: t.TempDir()}
-	c.put("bin/systemctl", "#!/bin/sh\necho ActiveState=inactive\n")
+	c.put("bin/systemctl", "#!/bin/sh\nshift 2\nfor unit; do echo ActiveState=inactive; echo; done\n")
 	for _, n := range o.nodes {
 		c.addNix(n)
 		n.Flags = append(n.Flags, "--allow-path", c.root+"/microvms")

@@ -99,7 +99,7 @@ func startDiaryStory(t *testing.T, guest diaryGuest) *diaryStory {
 
 	// The hosts have no systemd, so the service of microvm.nix is never active.
 	programs := t.TempDir()
-	putFile(t, programs+"/systemctl", "#!/bin/sh\necho ActiveState=inactive\n")
+	putFile(t, programs+"/systemctl", "#!/bin/sh\nshift 2\nfor unit; do echo ActiveState=inactive; echo; done\n")
 	withSystemctl := func(o *options) {
 		change := o.change
 		o.change = func(i int, n *Node) {

@@ -43,6 +43,7 @@ var structFormats = []struct{ name, tag, pkg, typ string }{
 	{"nix-root", "json", "vmm/nix", "heldPath"},
 	{"outdated-original", "json", "vmm/executor", "outdatedOriginal"},
 	{"location", "json", "vmm/executor", "knownLocation"},
+	{"block", "json", "vmm/executor/oldservice", "record"},
 	{"host", "json", "vmm/executor", "hostRecord"},
 	{"instance", "json", "vmm/executor", "record"},
 	{"guest-state", "json", "vmm/executor", "guestState"},

@@ -25,7 +25,7 @@ type microvmHosts struct {
 func startMicrovmHosts(t *testing.T, nodes int) *microvmHosts {
 	c := &microvmHosts{root: t.TempDir()}
 	orPanic(0, os.Mkdir(c.root+"/microvms", 0o755))
-	c.put("bin/systemctl", "#!/bin/sh\ncat \"$SERVICES/$3\" || echo ActiveState=inactive\n")
+	c.put("bin/systemctl", "#!/bin/sh\nshift 2\nfor unit; do cat \"$SERVICES/$unit\" || echo ActiveState=inactive; echo; done\n")
 
 	c.nixCluster = startNixCluster(t, nodes, func(o *options) {
 		flags := o.flags

@@ -97,6 +97,8 @@ var printed = map[string]proto.Message{
 	"node get":                &blixardv1.Node{},
 	"node invite":             &blixardv1.Token{},
 	"node label":              &blixardv1.Node{},
+	"node blocked":            &blixardv1.ListBlockedServicesResponse{},
+	"node unblock":            &blixardv1.BlockedService{},
 	"node list":               &blixardv1.ListNodesResponse{},
 	"node remove":             &blixardv1.Node{},
 	"node stats":              &blixardv1.ListVMStatsResponse{},

@@ -40,7 +40,7 @@ var remedies = []struct{ reasons, advice string }{
 	{"Exited", "If you didn't expect that, read `blixard logs NAME`."},
 	{"OutOfMemory Starved", "Give the VM more memory."},
 	{"Displaced", "Raise the VM's memory reservation, or move VMs to other hosts."},
-	{"OriginalOn", "Stop and disable the service that `blixard vm get NAME` names."},
+	{"OriginalOn", "Stop the service that `blixard vm get NAME` names, and follow its advice to disable or block it."},
 	{"Crashed StartFailed", "Read the message in `blixard vm get NAME`, and run `blixard doctor` on the host."},
 	{"Killed ShareLost Interrupted HostRestarted", "If you didn't expect that, read `blixard events --vm NAME`, and the host's log with `journalctl -u blixard`."},
 	{"Unhealthy", "Read `blixard logs NAME`. A program that starts slowly may need a longer start period."},

@@ -25,6 +25,7 @@ let
 in
 {
   _class = "nixos";
+  imports = [ ./block.nix ];
 
   options.services.blixard = {
     enable = mkEnableOption "Blixard, which runs microVMs on a cluster of machines";

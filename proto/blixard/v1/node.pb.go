@@ -3036,7 +3036,7 @@ var File_blixard_v1_node_proto protoreflect.FileDescriptor
 const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/node.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
+	"blixard.v1\x1a\x16blixard/v1/block.proto\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x124\n" +
@@ -3314,7 +3314,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
 	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
 	"\x14LOSS_OUTCOME_STOPPED\x10\x06\x12\x1a\n" +
-	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xe5\b\n" +
+	"\x16LOSS_OUTCOME_SUSPENDED\x10\a2\xa3\n" +
+	"\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -3332,7 +3333,9 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"DemoteNode\x12\x1d.blixard.v1.DemoteNodeRequest\x1a\x10.blixard.v1.Node\x12P\n" +
 	"\vProfileNode\x12\x1e.blixard.v1.ProfileNodeRequest\x1a\x1f.blixard.v1.ProfileNodeResponse0\x01\x12V\n" +
-	"\fMeasureSpace\x12\x1f.blixard.v1.MeasureSpaceRequest\x1a .blixard.v1.MeasureSpaceResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\fMeasureSpace\x12\x1f.blixard.v1.MeasureSpaceRequest\x1a .blixard.v1.MeasureSpaceResponse\"\x03\x90\x02\x01\x12k\n" +
+	"\x13ListBlockedServices\x12&.blixard.v1.ListBlockedServicesRequest\x1a'.blixard.v1.ListBlockedServicesResponse\"\x03\x90\x02\x01\x12O\n" +
+	"\x0eUnblockService\x12!.blixard.v1.UnblockServiceRequest\x1a\x1a.blixard.v1.BlockedService\x12V\n" +
 	"\x10ReadStatsHistory\x12#.blixard.v1.ReadStatsHistoryRequest\x1a\x18.blixard.v1.StatsHistory\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -3350,57 +3353,61 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_blixard_v1_node_proto_goTypes = []any{
-	(NodePhase)(0),                     // 0: blixard.v1.NodePhase
-	(NetworkMode)(0),                   // 1: blixard.v1.NetworkMode
-	(DrainStep)(0),                     // 2: blixard.v1.DrainStep
-	(LossOutcome)(0),                   // 3: blixard.v1.LossOutcome
-	(*Node)(nil),                       // 4: blixard.v1.Node
-	(*NodeSpec)(nil),                   // 5: blixard.v1.NodeSpec
-	(*NodeDrain)(nil),                  // 6: blixard.v1.NodeDrain
-	(*NodeStatus)(nil),                 // 7: blixard.v1.NodeStatus
-	(*NarrowPath)(nil),                 // 8: blixard.v1.NarrowPath
-	(*NodeDrainStatus)(nil),            // 9: blixard.v1.NodeDrainStatus
-	(*DrainSystem)(nil),                // 10: blixard.v1.DrainSystem
-	(*DrainCopy)(nil),                  // 11: blixard.v1.DrainCopy
-	(*DrainMove)(nil),                  // 12: blixard.v1.DrainMove
-	(*NodeResources)(nil),              // 13: blixard.v1.NodeResources
-	(*NodeHypervisor)(nil),             // 14: blixard.v1.NodeHypervisor
-	(*GetNodeRequest)(nil),             // 15: blixard.v1.GetNodeRequest
-	(*ListNodesRequest)(nil),           // 16: blixard.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 17: blixard.v1.ListNodesResponse
-	(*UpdateNodeRequest)(nil),          // 18: blixard.v1.UpdateNodeRequest
-	(*CordonNodeRequest)(nil),          // 19: blixard.v1.CordonNodeRequest
-	(*UncordonNodeRequest)(nil),        // 20: blixard.v1.UncordonNodeRequest
-	(*AcceptNodeAddressesRequest)(nil), // 21: blixard.v1.AcceptNodeAddressesRequest
-	(*DrainNodeRequest)(nil),           // 22: blixard.v1.DrainNodeRequest
-	(*PromoteNodeRequest)(nil),         // 23: blixard.v1.PromoteNodeRequest
-	(*DemoteNodeRequest)(nil),          // 24: blixard.v1.DemoteNodeRequest
-	(*PlanNodeDrainRequest)(nil),       // 25: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil),      // 26: blixard.v1.PlanNodeDrainResponse
-	(*RehearseLossRequest)(nil),        // 27: blixard.v1.RehearseLossRequest
-	(*RehearseLossResponse)(nil),       // 28: blixard.v1.RehearseLossResponse
-	(*Loss)(nil),                       // 29: blixard.v1.Loss
-	(*LossVM)(nil),                     // 30: blixard.v1.LossVM
-	(*LossAddress)(nil),                // 31: blixard.v1.LossAddress
-	(*ConfirmNodeOffRequest)(nil),      // 32: blixard.v1.ConfirmNodeOffRequest
-	(*ProfileNodeRequest)(nil),         // 33: blixard.v1.ProfileNodeRequest
-	(*ProfileNodeResponse)(nil),        // 34: blixard.v1.ProfileNodeResponse
-	(*ReadStatsHistoryRequest)(nil),    // 35: blixard.v1.ReadStatsHistoryRequest
-	(*StatsHistory)(nil),               // 36: blixard.v1.StatsHistory
-	(*StatsSample)(nil),                // 37: blixard.v1.StatsSample
-	nil,                                // 38: blixard.v1.Node.LabelsEntry
-	nil,                                // 39: blixard.v1.Node.AnnotationsEntry
-	nil,                                // 40: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                                // 41: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                                // 42: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),      // 43: google.protobuf.Timestamp
-	(*VMDevice)(nil),                   // 44: blixard.v1.VMDevice
-	(Hypervisor)(0),                    // 45: blixard.v1.Hypervisor
-	(*MemoryExcess)(nil),               // 46: blixard.v1.MemoryExcess
-	(*durationpb.Duration)(nil),        // 47: google.protobuf.Duration
-	(*HostTie)(nil),                    // 48: blixard.v1.HostTie
-	(*MeasureSpaceRequest)(nil),        // 49: blixard.v1.MeasureSpaceRequest
-	(*MeasureSpaceResponse)(nil),       // 50: blixard.v1.MeasureSpaceResponse
+	(NodePhase)(0),                      // 0: blixard.v1.NodePhase
+	(NetworkMode)(0),                    // 1: blixard.v1.NetworkMode
+	(DrainStep)(0),                      // 2: blixard.v1.DrainStep
+	(LossOutcome)(0),                    // 3: blixard.v1.LossOutcome
+	(*Node)(nil),                        // 4: blixard.v1.Node
+	(*NodeSpec)(nil),                    // 5: blixard.v1.NodeSpec
+	(*NodeDrain)(nil),                   // 6: blixard.v1.NodeDrain
+	(*NodeStatus)(nil),                  // 7: blixard.v1.NodeStatus
+	(*NarrowPath)(nil),                  // 8: blixard.v1.NarrowPath
+	(*NodeDrainStatus)(nil),             // 9: blixard.v1.NodeDrainStatus
+	(*DrainSystem)(nil),                 // 10: blixard.v1.DrainSystem
+	(*DrainCopy)(nil),                   // 11: blixard.v1.DrainCopy
+	(*DrainMove)(nil),                   // 12: blixard.v1.DrainMove
+	(*NodeResources)(nil),               // 13: blixard.v1.NodeResources
+	(*NodeHypervisor)(nil),              // 14: blixard.v1.NodeHypervisor
+	(*GetNodeRequest)(nil),              // 15: blixard.v1.GetNodeRequest
+	(*ListNodesRequest)(nil),            // 16: blixard.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),           // 17: blixard.v1.ListNodesResponse
+	(*UpdateNodeRequest)(nil),           // 18: blixard.v1.UpdateNodeRequest
+	(*CordonNodeRequest)(nil),           // 19: blixard.v1.CordonNodeRequest
+	(*UncordonNodeRequest)(nil),         // 20: blixard.v1.UncordonNodeRequest
+	(*AcceptNodeAddressesRequest)(nil),  // 21: blixard.v1.AcceptNodeAddressesRequest
+	(*DrainNodeRequest)(nil),            // 22: blixard.v1.DrainNodeRequest
+	(*PromoteNodeRequest)(nil),          // 23: blixard.v1.PromoteNodeRequest
+	(*DemoteNodeRequest)(nil),           // 24: blixard.v1.DemoteNodeRequest
+	(*PlanNodeDrainRequest)(nil),        // 25: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil),       // 26: blixard.v1.PlanNodeDrainResponse
+	(*RehearseLossRequest)(nil),         // 27: blixard.v1.RehearseLossRequest
+	(*RehearseLossResponse)(nil),        // 28: blixard.v1.RehearseLossResponse
+	(*Loss)(nil),                        // 29: blixard.v1.Loss
+	(*LossVM)(nil),                      // 30: blixard.v1.LossVM
+	(*LossAddress)(nil),                 // 31: blixard.v1.LossAddress
+	(*ConfirmNodeOffRequest)(nil),       // 32: blixard.v1.ConfirmNodeOffRequest
+	(*ProfileNodeRequest)(nil),          // 33: blixard.v1.ProfileNodeRequest
+	(*ProfileNodeResponse)(nil),         // 34: blixard.v1.ProfileNodeResponse
+	(*ReadStatsHistoryRequest)(nil),     // 35: blixard.v1.ReadStatsHistoryRequest
+	(*StatsHistory)(nil),                // 36: blixard.v1.StatsHistory
+	(*StatsSample)(nil),                 // 37: blixard.v1.StatsSample
+	nil,                                 // 38: blixard.v1.Node.LabelsEntry
+	nil,                                 // 39: blixard.v1.Node.AnnotationsEntry
+	nil,                                 // 40: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                                 // 41: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                                 // 42: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),       // 43: google.protobuf.Timestamp
+	(*VMDevice)(nil),                    // 44: blixard.v1.VMDevice
+	(Hypervisor)(0),                     // 45: blixard.v1.Hypervisor
+	(*MemoryExcess)(nil),                // 46: blixard.v1.MemoryExcess
+	(*durationpb.Duration)(nil),         // 47: google.protobuf.Duration
+	(*HostTie)(nil),                     // 48: blixard.v1.HostTie
+	(*MeasureSpaceRequest)(nil),         // 49: blixard.v1.MeasureSpaceRequest
+	(*ListBlockedServicesRequest)(nil),  // 50: blixard.v1.ListBlockedServicesRequest
+	(*UnblockServiceRequest)(nil),       // 51: blixard.v1.UnblockServiceRequest
+	(*MeasureSpaceResponse)(nil),        // 52: blixard.v1.MeasureSpaceResponse
+	(*ListBlockedServicesResponse)(nil), // 53: blixard.v1.ListBlockedServicesResponse
+	(*BlockedService)(nil),              // 54: blixard.v1.BlockedService
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
 	38, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
@@ -3458,24 +3465,28 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	24, // 52: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
 	33, // 53: blixard.v1.NodeService.ProfileNode:input_type -> blixard.v1.ProfileNodeRequest
 	49, // 54: blixard.v1.NodeService.MeasureSpace:input_type -> blixard.v1.MeasureSpaceRequest
-	35, // 55: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
-	4,  // 56: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	17, // 57: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	4,  // 58: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	4,  // 59: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	4,  // 60: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	4,  // 61: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
-	4,  // 62: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	26, // 63: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	28, // 64: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
-	4,  // 65: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	4,  // 66: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	4,  // 67: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	34, // 68: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
-	50, // 69: blixard.v1.NodeService.MeasureSpace:output_type -> blixard.v1.MeasureSpaceResponse
-	36, // 70: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
-	56, // [56:71] is the sub-list for method output_type
-	41, // [41:56] is the sub-list for method input_type
+	50, // 55: blixard.v1.NodeService.ListBlockedServices:input_type -> blixard.v1.ListBlockedServicesRequest
+	51, // 56: blixard.v1.NodeService.UnblockService:input_type -> blixard.v1.UnblockServiceRequest
+	35, // 57: blixard.v1.NodeService.ReadStatsHistory:input_type -> blixard.v1.ReadStatsHistoryRequest
+	4,  // 58: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	17, // 59: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 60: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 61: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 62: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 63: blixard.v1.NodeService.AcceptNodeAddresses:output_type -> blixard.v1.Node
+	4,  // 64: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	26, // 65: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	28, // 66: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 67: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 68: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 69: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	34, // 70: blixard.v1.NodeService.ProfileNode:output_type -> blixard.v1.ProfileNodeResponse
+	52, // 71: blixard.v1.NodeService.MeasureSpace:output_type -> blixard.v1.MeasureSpaceResponse
+	53, // 72: blixard.v1.NodeService.ListBlockedServices:output_type -> blixard.v1.ListBlockedServicesResponse
+	54, // 73: blixard.v1.NodeService.UnblockService:output_type -> blixard.v1.BlockedService
+	36, // 74: blixard.v1.NodeService.ReadStatsHistory:output_type -> blixard.v1.StatsHistory
+	58, // [58:75] is the sub-list for method output_type
+	41, // [41:58] is the sub-list for method input_type
 	41, // [41:41] is the sub-list for extension type_name
 	41, // [41:41] is the sub-list for extension extendee
 	0,  // [0:41] is the sub-list for field type_name
@@ -3486,6 +3497,7 @@ func file_blixard_v1_node_proto_init() {
 	if File_blixard_v1_node_proto != nil {
 		return
 	}
+	file_blixard_v1_block_proto_init()
 	file_blixard_v1_space_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_vm_proto_init()

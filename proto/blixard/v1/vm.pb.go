@@ -2319,7 +2319,7 @@ func (x *CreateVMResult) GetCode() uint32 {
 }
 
 // TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
-// host, with the files of the directory. It does not start while the service microvm@NAME runs or is enabled.
+// host, with the files of the directory. The host first blocks the service microvm@NAME, and waits until that is off.
 type TakeOver struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the host.

@@ -109,7 +109,7 @@ func (f *Flake) Warn(cli *cmdclient.Client, format string, args ...any) {
 // WarnAboutVM prints the settings of a VM that Blixard ignores, and the warnings of Nix for a new system. existing may be nil.
 func (f *Flake) WarnAboutVM(cli *cmdclient.Client, vm *blixardv1.FlakeVM, existing *blixardv1.VM, takesOver bool) {
 	for _, setting := range vm.Ignored {
-		// A take-over requires that the host module of microvm.nix no longer starts the VM.
+		// A user may have turned the old start off for a take-over.
 		isExpected := strings.HasSuffix(setting, ".autostart") && (takesOver || existing != nil)
 		if !isExpected {
 			f.Warn(cli, "Blixard does not apply %s, which concerns the host module of microvm.nix.", setting)

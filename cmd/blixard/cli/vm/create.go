@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/deploy"
 )
 
 type createCmd struct {
@@ -71,6 +72,9 @@ func (c *createCmd) createAll(cli *cmdclient.Client, drafts []*draft.VM) error {
 	for _, d := range drafts {
 		if err := d.DescribeHosts(cli); err != nil {
 			return err
+		}
+		if d.TakeOver != nil {
+			fmt.Fprintln(cli.Err, deploy.DescribeBlock(d.TakeOver))
 		}
 	}
 

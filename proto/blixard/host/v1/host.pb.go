@@ -3074,6 +3074,184 @@ func (*ConfirmRevocationsResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{58}
 }
 
+type KeepBlocksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each has directory, vm and vm_uid. An existing block keeps its VM.
+	Blocks        []*v11.BlockedService `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepBlocksRequest) Reset() {
+	*x = KeepBlocksRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepBlocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepBlocksRequest) ProtoMessage() {}
+
+func (x *KeepBlocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepBlocksRequest.ProtoReflect.Descriptor instead.
+func (*KeepBlocksRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *KeepBlocksRequest) GetBlocks() []*v11.BlockedService {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+type KeepBlocksResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Blocks        []*v11.BlockedService  `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepBlocksResponse) Reset() {
+	*x = KeepBlocksResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepBlocksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepBlocksResponse) ProtoMessage() {}
+
+func (x *KeepBlocksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepBlocksResponse.ProtoReflect.Descriptor instead.
+func (*KeepBlocksResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *KeepBlocksResponse) GetBlocks() []*v11.BlockedService {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+type LiftBlockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in blixard.v1.BlockedService.
+	Service       string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	VmUid         string `protobuf:"bytes,2,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LiftBlockRequest) Reset() {
+	*x = LiftBlockRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LiftBlockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LiftBlockRequest) ProtoMessage() {}
+
+func (x *LiftBlockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LiftBlockRequest.ProtoReflect.Descriptor instead.
+func (*LiftBlockRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *LiftBlockRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *LiftBlockRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+type LiftBlockResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LiftBlockResponse) Reset() {
+	*x = LiftBlockResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LiftBlockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LiftBlockResponse) ProtoMessage() {}
+
+func (x *LiftBlockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LiftBlockResponse.ProtoReflect.Descriptor instead.
+func (*LiftBlockResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{62}
+}
+
 type InspectImportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in blixard.v1.ImportedPath.
@@ -3091,7 +3269,7 @@ type InspectImportRequest struct {
 
 func (x *InspectImportRequest) Reset() {
 	*x = InspectImportRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[59]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3281,7 @@ func (x *InspectImportRequest) String() string {
 func (*InspectImportRequest) ProtoMessage() {}
 
 func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[59]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3294,7 @@ func (x *InspectImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportRequest.ProtoReflect.Descriptor instead.
 func (*InspectImportRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{59}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *InspectImportRequest) GetPath() string {
@@ -3163,7 +3341,7 @@ type InspectImportResponse struct {
 
 func (x *InspectImportResponse) Reset() {
 	*x = InspectImportResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[60]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3353,7 @@ func (x *InspectImportResponse) String() string {
 func (*InspectImportResponse) ProtoMessage() {}
 
 func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[60]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3366,7 @@ func (x *InspectImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectImportResponse.ProtoReflect.Descriptor instead.
 func (*InspectImportResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{60}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *InspectImportResponse) GetState() *v11.InspectImportResponse {
@@ -3202,7 +3380,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x17blixard/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x1dblixard/host/v1/capture.proto\x1a\x19blixard/log/v1/disk.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/block.proto\x1a\x16blixard/v1/flake.proto\x1a\x18blixard/v1/ingress.proto\x1a\x15blixard/v1/node.proto\x1a\x16blixard/v1/space.proto\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x17blixard/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\xce\x01\n" +
@@ -3386,7 +3564,15 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x19ConfirmRevocationsRequest\x12%\n" +
 	"\x0eca_fingerprint\x18\x01 \x01(\tR\rcaFingerprint\x12)\n" +
 	"\x10network_revision\x18\x02 \x01(\x04R\x0fnetworkRevision\"\x1c\n" +
-	"\x1aConfirmRevocationsResponse\"\x94\x01\n" +
+	"\x1aConfirmRevocationsResponse\"G\n" +
+	"\x11KeepBlocksRequest\x122\n" +
+	"\x06blocks\x18\x01 \x03(\v2\x1a.blixard.v1.BlockedServiceR\x06blocks\"H\n" +
+	"\x12KeepBlocksResponse\x122\n" +
+	"\x06blocks\x18\x01 \x03(\v2\x1a.blixard.v1.BlockedServiceR\x06blocks\"C\n" +
+	"\x10LiftBlockRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x15\n" +
+	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\"\x13\n" +
+	"\x11LiftBlockResponse\"\x94\x01\n" +
 	"\x14InspectImportRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x15\n" +
 	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\x12\x1b\n" +
@@ -3394,7 +3580,7 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\rdirectory_uid\x18\x04 \x01(\tR\fdirectoryUid\x12\x0f\n" +
 	"\x02vm\x18\xc8\x10 \x01(\tR\x02vm\"P\n" +
 	"\x15InspectImportResponse\x127\n" +
-	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\xdd\x17\n" +
+	"\x05state\x18\x01 \x01(\v2!.blixard.v1.InspectImportResponseR\x05state2\x88\x19\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12R\n" +
 	"\tSaveTails\x12!.blixard.host.v1.SaveTailsRequest\x1a\".blixard.host.v1.SaveTailsResponse\x12W\n" +
@@ -3413,7 +3599,10 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12c\n" +
 	"\rForecastTrash\x12%.blixard.host.v1.ForecastTrashRequest\x1a&.blixard.host.v1.ForecastTrashResponse\"\x03\x90\x02\x01\x12`\n" +
 	"\fMeasureFiles\x12$.blixard.host.v1.MeasureFilesRequest\x1a%.blixard.host.v1.MeasureFilesResponse\"\x03\x90\x02\x01\x12`\n" +
-	"\rInspectImport\x12%.blixard.host.v1.InspectImportRequest\x1a&.blixard.host.v1.InspectImportResponse0\x01\x12V\n" +
+	"\rInspectImport\x12%.blixard.host.v1.InspectImportRequest\x1a&.blixard.host.v1.InspectImportResponse0\x01\x12U\n" +
+	"\n" +
+	"KeepBlocks\x12\".blixard.host.v1.KeepBlocksRequest\x1a#.blixard.host.v1.KeepBlocksResponse\x12R\n" +
+	"\tLiftBlock\x12!.blixard.host.v1.LiftBlockRequest\x1a\".blixard.host.v1.LiftBlockResponse\x12V\n" +
 	"\x10ReadMovingVolume\x12(.blixard.host.v1.ReadMovingVolumeRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12N\n" +
 	"\fReadArtifact\x12$.blixard.host.v1.ReadArtifactRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
 	"\rWriteArtifact\x12%.blixard.host.v1.WriteArtifactRequest\x1a&.blixard.host.v1.WriteArtifactResponse(\x01\x12Z\n" +
@@ -3442,7 +3631,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                      // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),             // 1: blixard.host.v1.ReadLogRequest
@@ -3503,125 +3692,136 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*ReadStatsHistoryResponse)(nil),   // 56: blixard.host.v1.ReadStatsHistoryResponse
 	(*ConfirmRevocationsRequest)(nil),  // 57: blixard.host.v1.ConfirmRevocationsRequest
 	(*ConfirmRevocationsResponse)(nil), // 58: blixard.host.v1.ConfirmRevocationsResponse
-	(*InspectImportRequest)(nil),       // 59: blixard.host.v1.InspectImportRequest
-	(*InspectImportResponse)(nil),      // 60: blixard.host.v1.InspectImportResponse
-	nil,                                // 61: blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	nil,                                // 62: blixard.host.v1.ReadConditionResponse.VolumesEntry
-	(*v1.Incarnation)(nil),             // 63: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil),      // 64: google.protobuf.Timestamp
-	(*v1.VolumeData)(nil),              // 65: blixard.log.v1.VolumeData
-	(*HostShare)(nil),                  // 66: blixard.host.v1.HostShare
-	(v11.SpaceKind)(0),                 // 67: blixard.v1.SpaceKind
-	(*v1.OrphanedDisk)(nil),            // 68: blixard.log.v1.OrphanedDisk
-	(*v1.DesiredVolume)(nil),           // 69: blixard.log.v1.DesiredVolume
-	(*v11.ImageRef)(nil),               // 70: blixard.v1.ImageRef
-	(*v11.EvaluateFlakeRequest)(nil),   // 71: blixard.v1.EvaluateFlakeRequest
-	(*v11.EvaluateFlakeResponse)(nil),  // 72: blixard.v1.EvaluateFlakeResponse
-	(*v11.ProfileNodeRequest)(nil),     // 73: blixard.v1.ProfileNodeRequest
-	(*v11.StatsHistory)(nil),           // 74: blixard.v1.StatsHistory
-	(*v11.InspectImportResponse)(nil),  // 75: blixard.v1.InspectImportResponse
-	(*v11.DomainStatus)(nil),           // 76: blixard.v1.DomainStatus
-	(*v11.VolumeContent)(nil),          // 77: blixard.v1.VolumeContent
-	(*CaptureDisksRequest)(nil),        // 78: blixard.host.v1.CaptureDisksRequest
-	(*CaptureDisksResponse)(nil),       // 79: blixard.host.v1.CaptureDisksResponse
+	(*KeepBlocksRequest)(nil),          // 59: blixard.host.v1.KeepBlocksRequest
+	(*KeepBlocksResponse)(nil),         // 60: blixard.host.v1.KeepBlocksResponse
+	(*LiftBlockRequest)(nil),           // 61: blixard.host.v1.LiftBlockRequest
+	(*LiftBlockResponse)(nil),          // 62: blixard.host.v1.LiftBlockResponse
+	(*InspectImportRequest)(nil),       // 63: blixard.host.v1.InspectImportRequest
+	(*InspectImportResponse)(nil),      // 64: blixard.host.v1.InspectImportResponse
+	nil,                                // 65: blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	nil,                                // 66: blixard.host.v1.ReadConditionResponse.VolumesEntry
+	(*v1.Incarnation)(nil),             // 67: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil),      // 68: google.protobuf.Timestamp
+	(*v1.VolumeData)(nil),              // 69: blixard.log.v1.VolumeData
+	(*HostShare)(nil),                  // 70: blixard.host.v1.HostShare
+	(v11.SpaceKind)(0),                 // 71: blixard.v1.SpaceKind
+	(*v1.OrphanedDisk)(nil),            // 72: blixard.log.v1.OrphanedDisk
+	(*v1.DesiredVolume)(nil),           // 73: blixard.log.v1.DesiredVolume
+	(*v11.ImageRef)(nil),               // 74: blixard.v1.ImageRef
+	(*v11.EvaluateFlakeRequest)(nil),   // 75: blixard.v1.EvaluateFlakeRequest
+	(*v11.EvaluateFlakeResponse)(nil),  // 76: blixard.v1.EvaluateFlakeResponse
+	(*v11.ProfileNodeRequest)(nil),     // 77: blixard.v1.ProfileNodeRequest
+	(*v11.StatsHistory)(nil),           // 78: blixard.v1.StatsHistory
+	(*v11.BlockedService)(nil),         // 79: blixard.v1.BlockedService
+	(*v11.InspectImportResponse)(nil),  // 80: blixard.v1.InspectImportResponse
+	(*v11.DomainStatus)(nil),           // 81: blixard.v1.DomainStatus
+	(*v11.VolumeContent)(nil),          // 82: blixard.v1.VolumeContent
+	(*CaptureDisksRequest)(nil),        // 83: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),       // 84: blixard.host.v1.CaptureDisksResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	3,  // 0: blixard.host.v1.SaveTailsRequest.updates:type_name -> blixard.host.v1.TailUpdate
-	63, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
+	67, // 1: blixard.host.v1.TailUpdate.incarnation:type_name -> blixard.log.v1.Incarnation
 	7,  // 2: blixard.host.v1.ListTailsResponse.tails:type_name -> blixard.host.v1.Tail
-	63, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
-	64, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
-	61, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
-	62, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
-	64, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	65, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	65, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	67, // 3: blixard.host.v1.Tail.incarnation:type_name -> blixard.log.v1.Incarnation
+	68, // 4: blixard.host.v1.Tail.save_time:type_name -> google.protobuf.Timestamp
+	65, // 5: blixard.host.v1.InspectDomainsResponse.statuses:type_name -> blixard.host.v1.InspectDomainsResponse.StatusesEntry
+	66, // 6: blixard.host.v1.ReadConditionResponse.volumes:type_name -> blixard.host.v1.ReadConditionResponse.VolumesEntry
+	68, // 7: blixard.host.v1.ReadConditionResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	69, // 8: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	69, // 9: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
 	16, // 10: blixard.host.v1.WriteDiskRequest.share:type_name -> blixard.host.v1.StagedShare
-	66, // 11: blixard.host.v1.StagedShare.share:type_name -> blixard.host.v1.HostShare
-	66, // 12: blixard.host.v1.InspectShareRequest.share:type_name -> blixard.host.v1.HostShare
+	70, // 11: blixard.host.v1.StagedShare.share:type_name -> blixard.host.v1.HostShare
+	70, // 12: blixard.host.v1.InspectShareRequest.share:type_name -> blixard.host.v1.HostShare
 	16, // 13: blixard.host.v1.FinishShareRequest.staged:type_name -> blixard.host.v1.StagedShare
 	25, // 14: blixard.host.v1.MeasureFilesResponse.files:type_name -> blixard.host.v1.MeasuredFile
-	67, // 15: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
-	68, // 16: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
-	69, // 17: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
-	70, // 18: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
-	71, // 19: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
-	72, // 20: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	73, // 21: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
-	64, // 22: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
-	74, // 23: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
-	75, // 24: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
-	76, // 25: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
-	77, // 26: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
-	1,  // 27: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	2,  // 28: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
-	5,  // 29: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
-	8,  // 30: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
-	10, // 31: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
-	12, // 32: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	78, // 33: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
-	14, // 34: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	17, // 35: blixard.host.v1.HostService.InspectShare:input_type -> blixard.host.v1.InspectShareRequest
-	19, // 36: blixard.host.v1.HostService.FinishShare:input_type -> blixard.host.v1.FinishShareRequest
-	21, // 37: blixard.host.v1.HostService.AcceptShare:input_type -> blixard.host.v1.AcceptShareRequest
-	26, // 38: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
-	28, // 39: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
-	29, // 40: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
-	31, // 41: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	33, // 42: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
-	23, // 43: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
-	59, // 44: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
-	35, // 45: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
-	36, // 46: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	37, // 47: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	39, // 48: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
-	41, // 49: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	42, // 50: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
-	44, // 51: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
-	46, // 52: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	48, // 53: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	50, // 54: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
-	52, // 55: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	57, // 56: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
-	54, // 57: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
-	55, // 58: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
-	0,  // 59: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 60: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
-	6,  // 61: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
-	9,  // 62: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
-	11, // 63: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
-	13, // 64: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	79, // 65: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	15, // 66: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	18, // 67: blixard.host.v1.HostService.InspectShare:output_type -> blixard.host.v1.InspectShareResponse
-	20, // 68: blixard.host.v1.HostService.FinishShare:output_type -> blixard.host.v1.FinishShareResponse
-	22, // 69: blixard.host.v1.HostService.AcceptShare:output_type -> blixard.host.v1.AcceptShareResponse
-	27, // 70: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
-	13, // 71: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	30, // 72: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
-	32, // 73: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	34, // 74: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
-	24, // 75: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
-	60, // 76: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
-	0,  // 77: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
-	0,  // 78: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	38, // 79: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	40, // 80: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
-	0,  // 81: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	43, // 82: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
-	45, // 83: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
-	47, // 84: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	49, // 85: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	51, // 86: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
-	53, // 87: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	58, // 88: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
-	0,  // 89: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
-	56, // 90: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
-	59, // [59:91] is the sub-list for method output_type
-	27, // [27:59] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	71, // 15: blixard.host.v1.MeasuredFile.kind:type_name -> blixard.v1.SpaceKind
+	72, // 16: blixard.host.v1.ListOrphanedDisksResponse.disks:type_name -> blixard.log.v1.OrphanedDisk
+	73, // 17: blixard.host.v1.ForecastTrashRequest.volumes:type_name -> blixard.log.v1.DesiredVolume
+	74, // 18: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.v1.ImageRef
+	75, // 19: blixard.host.v1.EvaluateFlakeRequest.request:type_name -> blixard.v1.EvaluateFlakeRequest
+	76, // 20: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	77, // 21: blixard.host.v1.ReadProfileRequest.request:type_name -> blixard.v1.ProfileNodeRequest
+	68, // 22: blixard.host.v1.ReadStatsHistoryRequest.after_time:type_name -> google.protobuf.Timestamp
+	78, // 23: blixard.host.v1.ReadStatsHistoryResponse.history:type_name -> blixard.v1.StatsHistory
+	79, // 24: blixard.host.v1.KeepBlocksRequest.blocks:type_name -> blixard.v1.BlockedService
+	79, // 25: blixard.host.v1.KeepBlocksResponse.blocks:type_name -> blixard.v1.BlockedService
+	80, // 26: blixard.host.v1.InspectImportResponse.state:type_name -> blixard.v1.InspectImportResponse
+	81, // 27: blixard.host.v1.InspectDomainsResponse.StatusesEntry.value:type_name -> blixard.v1.DomainStatus
+	82, // 28: blixard.host.v1.ReadConditionResponse.VolumesEntry.value:type_name -> blixard.v1.VolumeContent
+	1,  // 29: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	2,  // 30: blixard.host.v1.HostService.SaveTails:input_type -> blixard.host.v1.SaveTailsRequest
+	5,  // 31: blixard.host.v1.HostService.ListTails:input_type -> blixard.host.v1.ListTailsRequest
+	8,  // 32: blixard.host.v1.HostService.InspectDomains:input_type -> blixard.host.v1.InspectDomainsRequest
+	10, // 33: blixard.host.v1.HostService.ReadCondition:input_type -> blixard.host.v1.ReadConditionRequest
+	12, // 34: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	83, // 35: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	14, // 36: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	17, // 37: blixard.host.v1.HostService.InspectShare:input_type -> blixard.host.v1.InspectShareRequest
+	19, // 38: blixard.host.v1.HostService.FinishShare:input_type -> blixard.host.v1.FinishShareRequest
+	21, // 39: blixard.host.v1.HostService.AcceptShare:input_type -> blixard.host.v1.AcceptShareRequest
+	26, // 40: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
+	28, // 41: blixard.host.v1.HostService.ReadOrphanedDisk:input_type -> blixard.host.v1.ReadOrphanedDiskRequest
+	29, // 42: blixard.host.v1.HostService.AdoptOrphanedDisk:input_type -> blixard.host.v1.AdoptOrphanedDiskRequest
+	31, // 43: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
+	33, // 44: blixard.host.v1.HostService.ForecastTrash:input_type -> blixard.host.v1.ForecastTrashRequest
+	23, // 45: blixard.host.v1.HostService.MeasureFiles:input_type -> blixard.host.v1.MeasureFilesRequest
+	63, // 46: blixard.host.v1.HostService.InspectImport:input_type -> blixard.host.v1.InspectImportRequest
+	59, // 47: blixard.host.v1.HostService.KeepBlocks:input_type -> blixard.host.v1.KeepBlocksRequest
+	61, // 48: blixard.host.v1.HostService.LiftBlock:input_type -> blixard.host.v1.LiftBlockRequest
+	35, // 49: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
+	36, // 50: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	37, // 51: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	39, // 52: blixard.host.v1.HostService.ListClosure:input_type -> blixard.host.v1.ListClosureRequest
+	41, // 53: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	42, // 54: blixard.host.v1.HostService.FindMissingPaths:input_type -> blixard.host.v1.FindMissingPathsRequest
+	44, // 55: blixard.host.v1.HostService.WriteClosure:input_type -> blixard.host.v1.WriteClosureRequest
+	46, // 56: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	48, // 57: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	50, // 58: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	52, // 59: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	57, // 60: blixard.host.v1.HostService.ConfirmRevocations:input_type -> blixard.host.v1.ConfirmRevocationsRequest
+	54, // 61: blixard.host.v1.HostService.ReadProfile:input_type -> blixard.host.v1.ReadProfileRequest
+	55, // 62: blixard.host.v1.HostService.ReadStatsHistory:input_type -> blixard.host.v1.ReadStatsHistoryRequest
+	0,  // 63: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 64: blixard.host.v1.HostService.SaveTails:output_type -> blixard.host.v1.SaveTailsResponse
+	6,  // 65: blixard.host.v1.HostService.ListTails:output_type -> blixard.host.v1.ListTailsResponse
+	9,  // 66: blixard.host.v1.HostService.InspectDomains:output_type -> blixard.host.v1.InspectDomainsResponse
+	11, // 67: blixard.host.v1.HostService.ReadCondition:output_type -> blixard.host.v1.ReadConditionResponse
+	13, // 68: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	84, // 69: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	15, // 70: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	18, // 71: blixard.host.v1.HostService.InspectShare:output_type -> blixard.host.v1.InspectShareResponse
+	20, // 72: blixard.host.v1.HostService.FinishShare:output_type -> blixard.host.v1.FinishShareResponse
+	22, // 73: blixard.host.v1.HostService.AcceptShare:output_type -> blixard.host.v1.AcceptShareResponse
+	27, // 74: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
+	13, // 75: blixard.host.v1.HostService.ReadOrphanedDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	30, // 76: blixard.host.v1.HostService.AdoptOrphanedDisk:output_type -> blixard.host.v1.AdoptOrphanedDiskResponse
+	32, // 77: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
+	34, // 78: blixard.host.v1.HostService.ForecastTrash:output_type -> blixard.host.v1.ForecastTrashResponse
+	24, // 79: blixard.host.v1.HostService.MeasureFiles:output_type -> blixard.host.v1.MeasureFilesResponse
+	64, // 80: blixard.host.v1.HostService.InspectImport:output_type -> blixard.host.v1.InspectImportResponse
+	60, // 81: blixard.host.v1.HostService.KeepBlocks:output_type -> blixard.host.v1.KeepBlocksResponse
+	62, // 82: blixard.host.v1.HostService.LiftBlock:output_type -> blixard.host.v1.LiftBlockResponse
+	0,  // 83: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
+	0,  // 84: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	38, // 85: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	40, // 86: blixard.host.v1.HostService.ListClosure:output_type -> blixard.host.v1.ListClosureResponse
+	0,  // 87: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	43, // 88: blixard.host.v1.HostService.FindMissingPaths:output_type -> blixard.host.v1.FindMissingPathsResponse
+	45, // 89: blixard.host.v1.HostService.WriteClosure:output_type -> blixard.host.v1.WriteClosureResponse
+	47, // 90: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	49, // 91: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	51, // 92: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	53, // 93: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	58, // 94: blixard.host.v1.HostService.ConfirmRevocations:output_type -> blixard.host.v1.ConfirmRevocationsResponse
+	0,  // 95: blixard.host.v1.HostService.ReadProfile:output_type -> blixard.host.v1.Chunk
+	56, // 96: blixard.host.v1.HostService.ReadStatsHistory:output_type -> blixard.host.v1.ReadStatsHistoryResponse
+	63, // [63:97] is the sub-list for method output_type
+	29, // [29:63] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -3650,7 +3850,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   63,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

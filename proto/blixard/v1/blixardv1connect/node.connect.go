@@ -67,6 +67,12 @@ const (
 	// NodeServiceMeasureSpaceProcedure is the fully-qualified name of the NodeService's MeasureSpace
 	// RPC.
 	NodeServiceMeasureSpaceProcedure = "/blixard.v1.NodeService/MeasureSpace"
+	// NodeServiceListBlockedServicesProcedure is the fully-qualified name of the NodeService's
+	// ListBlockedServices RPC.
+	NodeServiceListBlockedServicesProcedure = "/blixard.v1.NodeService/ListBlockedServices"
+	// NodeServiceUnblockServiceProcedure is the fully-qualified name of the NodeService's
+	// UnblockService RPC.
+	NodeServiceUnblockServiceProcedure = "/blixard.v1.NodeService/UnblockService"
 	// NodeServiceReadStatsHistoryProcedure is the fully-qualified name of the NodeService's
 	// ReadStatsHistory RPC.
 	NodeServiceReadStatsHistoryProcedure = "/blixard.v1.NodeService/ReadStatsHistory"
@@ -111,6 +117,11 @@ type NodeServiceClient interface {
 	ProfileNode(context.Context, *v1.ProfileNodeRequest) (*connect.ServerStreamForClient[v1.ProfileNodeResponse], error)
 	// MeasureSpace returns what uses the disks of the nodes. A node that does not respond is listed with that problem.
 	MeasureSpace(context.Context, *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error)
+	// ListBlockedServices asks the hosts which services of microvm.nix they have blocked for take-overs.
+	ListBlockedServices(context.Context, *v1.ListBlockedServicesRequest) (*v1.ListBlockedServicesResponse, error)
+	// UnblockService lets a service of microvm.nix start again, and returns the block that it has lifted. Only admins may
+	// call it. FAILED_PRECONDITION: a VM of the cluster could run beside the service. NOT_FOUND: the service is not blocked.
+	UnblockService(context.Context, *v1.UnblockServiceRequest) (*v1.BlockedService, error)
 	// ReadStatsHistory returns what a node or a VM has used in the last hour. The error is UNAVAILABLE if the node does not respond.
 	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error)
 }
@@ -215,6 +226,19 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		listBlockedServices: connect.NewClient[v1.ListBlockedServicesRequest, v1.ListBlockedServicesResponse](
+			httpClient,
+			baseURL+NodeServiceListBlockedServicesProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("ListBlockedServices")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		unblockService: connect.NewClient[v1.UnblockServiceRequest, v1.BlockedService](
+			httpClient,
+			baseURL+NodeServiceUnblockServiceProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("UnblockService")),
+			connect.WithClientOptions(opts...),
+		),
 		readStatsHistory: connect.NewClient[v1.ReadStatsHistoryRequest, v1.StatsHistory](
 			httpClient,
 			baseURL+NodeServiceReadStatsHistoryProcedure,
@@ -241,6 +265,8 @@ type nodeServiceClient struct {
 	demoteNode          *connect.Client[v1.DemoteNodeRequest, v1.Node]
 	profileNode         *connect.Client[v1.ProfileNodeRequest, v1.ProfileNodeResponse]
 	measureSpace        *connect.Client[v1.MeasureSpaceRequest, v1.MeasureSpaceResponse]
+	listBlockedServices *connect.Client[v1.ListBlockedServicesRequest, v1.ListBlockedServicesResponse]
+	unblockService      *connect.Client[v1.UnblockServiceRequest, v1.BlockedService]
 	readStatsHistory    *connect.Client[v1.ReadStatsHistoryRequest, v1.StatsHistory]
 }
 
@@ -366,6 +392,24 @@ func (c *nodeServiceClient) MeasureSpace(ctx context.Context, req *v1.MeasureSpa
 	return nil, err
 }
 
+// ListBlockedServices calls blixard.v1.NodeService.ListBlockedServices.
+func (c *nodeServiceClient) ListBlockedServices(ctx context.Context, req *v1.ListBlockedServicesRequest) (*v1.ListBlockedServicesResponse, error) {
+	response, err := c.listBlockedServices.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// UnblockService calls blixard.v1.NodeService.UnblockService.
+func (c *nodeServiceClient) UnblockService(ctx context.Context, req *v1.UnblockServiceRequest) (*v1.BlockedService, error) {
+	response, err := c.unblockService.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ReadStatsHistory calls blixard.v1.NodeService.ReadStatsHistory.
 func (c *nodeServiceClient) ReadStatsHistory(ctx context.Context, req *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error) {
 	response, err := c.readStatsHistory.CallUnary(ctx, connect.NewRequest(req))
@@ -414,6 +458,11 @@ type NodeServiceHandler interface {
 	ProfileNode(context.Context, *v1.ProfileNodeRequest, *connect.ServerStream[v1.ProfileNodeResponse]) error
 	// MeasureSpace returns what uses the disks of the nodes. A node that does not respond is listed with that problem.
 	MeasureSpace(context.Context, *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error)
+	// ListBlockedServices asks the hosts which services of microvm.nix they have blocked for take-overs.
+	ListBlockedServices(context.Context, *v1.ListBlockedServicesRequest) (*v1.ListBlockedServicesResponse, error)
+	// UnblockService lets a service of microvm.nix start again, and returns the block that it has lifted. Only admins may
+	// call it. FAILED_PRECONDITION: a VM of the cluster could run beside the service. NOT_FOUND: the service is not blocked.
+	UnblockService(context.Context, *v1.UnblockServiceRequest) (*v1.BlockedService, error)
 	// ReadStatsHistory returns what a node or a VM has used in the last hour. The error is UNAVAILABLE if the node does not respond.
 	ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error)
 }
@@ -514,6 +563,19 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServiceListBlockedServicesHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceListBlockedServicesProcedure,
+		svc.ListBlockedServices,
+		connect.WithSchema(nodeServiceMethods.ByName("ListBlockedServices")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	nodeServiceUnblockServiceHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceUnblockServiceProcedure,
+		svc.UnblockService,
+		connect.WithSchema(nodeServiceMethods.ByName("UnblockService")),
+		connect.WithHandlerOptions(opts...),
+	)
 	nodeServiceReadStatsHistoryHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceReadStatsHistoryProcedure,
 		svc.ReadStatsHistory,
@@ -551,6 +613,10 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServiceProfileNodeHandler.ServeHTTP(w, r)
 		case NodeServiceMeasureSpaceProcedure:
 			nodeServiceMeasureSpaceHandler.ServeHTTP(w, r)
+		case NodeServiceListBlockedServicesProcedure:
+			nodeServiceListBlockedServicesHandler.ServeHTTP(w, r)
+		case NodeServiceUnblockServiceProcedure:
+			nodeServiceUnblockServiceHandler.ServeHTTP(w, r)
 		case NodeServiceReadStatsHistoryProcedure:
 			nodeServiceReadStatsHistoryHandler.ServeHTTP(w, r)
 		default:
@@ -616,6 +682,14 @@ func (UnimplementedNodeServiceHandler) ProfileNode(context.Context, *v1.ProfileN
 
 func (UnimplementedNodeServiceHandler) MeasureSpace(context.Context, *v1.MeasureSpaceRequest) (*v1.MeasureSpaceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.MeasureSpace is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) ListBlockedServices(context.Context, *v1.ListBlockedServicesRequest) (*v1.ListBlockedServicesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ListBlockedServices is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) UnblockService(context.Context, *v1.UnblockServiceRequest) (*v1.BlockedService, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.UnblockService is not implemented"))
 }
 
 func (UnimplementedNodeServiceHandler) ReadStatsHistory(context.Context, *v1.ReadStatsHistoryRequest) (*v1.StatsHistory, error) {

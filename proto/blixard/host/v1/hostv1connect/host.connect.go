@@ -80,6 +80,10 @@ const (
 	// HostServiceInspectImportProcedure is the fully-qualified name of the HostService's InspectImport
 	// RPC.
 	HostServiceInspectImportProcedure = "/blixard.host.v1.HostService/InspectImport"
+	// HostServiceKeepBlocksProcedure is the fully-qualified name of the HostService's KeepBlocks RPC.
+	HostServiceKeepBlocksProcedure = "/blixard.host.v1.HostService/KeepBlocks"
+	// HostServiceLiftBlockProcedure is the fully-qualified name of the HostService's LiftBlock RPC.
+	HostServiceLiftBlockProcedure = "/blixard.host.v1.HostService/LiftBlock"
 	// HostServiceReadMovingVolumeProcedure is the fully-qualified name of the HostService's
 	// ReadMovingVolume RPC.
 	HostServiceReadMovingVolumeProcedure = "/blixard.host.v1.HostService/ReadMovingVolume"
@@ -157,6 +161,10 @@ type HostServiceClient interface {
 	MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error)
 	// InspectImport measures and checks a path that is to become a disk.
 	InspectImport(context.Context, *v1.InspectImportRequest) (*connect.ServerStreamForClient[v1.InspectImportResponse], error)
+	// KeepBlocks blocks some services of microvm.nix, and returns the state of all blocks of the host.
+	KeepBlocks(context.Context, *v1.KeepBlocksRequest) (*v1.KeepBlocksResponse, error)
+	// LiftBlock lifts a block, unless another VM has claimed it since KeepBlocks has returned it.
+	LiftBlock(context.Context, *v1.LiftBlockRequest) (*v1.LiftBlockResponse, error)
 	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
 	ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
@@ -318,6 +326,18 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("InspectImport")),
 			connect.WithClientOptions(opts...),
 		),
+		keepBlocks: connect.NewClient[v1.KeepBlocksRequest, v1.KeepBlocksResponse](
+			httpClient,
+			baseURL+HostServiceKeepBlocksProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("KeepBlocks")),
+			connect.WithClientOptions(opts...),
+		),
+		liftBlock: connect.NewClient[v1.LiftBlockRequest, v1.LiftBlockResponse](
+			httpClient,
+			baseURL+HostServiceLiftBlockProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("LiftBlock")),
+			connect.WithClientOptions(opts...),
+		),
 		readMovingVolume: connect.NewClient[v1.ReadMovingVolumeRequest, v1.Chunk](
 			httpClient,
 			baseURL+HostServiceReadMovingVolumeProcedure,
@@ -427,6 +447,8 @@ type hostServiceClient struct {
 	forecastTrash      *connect.Client[v1.ForecastTrashRequest, v1.ForecastTrashResponse]
 	measureFiles       *connect.Client[v1.MeasureFilesRequest, v1.MeasureFilesResponse]
 	inspectImport      *connect.Client[v1.InspectImportRequest, v1.InspectImportResponse]
+	keepBlocks         *connect.Client[v1.KeepBlocksRequest, v1.KeepBlocksResponse]
+	liftBlock          *connect.Client[v1.LiftBlockRequest, v1.LiftBlockResponse]
 	readMovingVolume   *connect.Client[v1.ReadMovingVolumeRequest, v1.Chunk]
 	readArtifact       *connect.Client[v1.ReadArtifactRequest, v1.Chunk]
 	writeArtifact      *connect.Client[v1.WriteArtifactRequest, v1.WriteArtifactResponse]
@@ -581,6 +603,24 @@ func (c *hostServiceClient) InspectImport(ctx context.Context, req *v1.InspectIm
 	return c.inspectImport.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// KeepBlocks calls blixard.host.v1.HostService.KeepBlocks.
+func (c *hostServiceClient) KeepBlocks(ctx context.Context, req *v1.KeepBlocksRequest) (*v1.KeepBlocksResponse, error) {
+	response, err := c.keepBlocks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// LiftBlock calls blixard.host.v1.HostService.LiftBlock.
+func (c *hostServiceClient) LiftBlock(ctx context.Context, req *v1.LiftBlockRequest) (*v1.LiftBlockResponse, error) {
+	response, err := c.liftBlock.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ReadMovingVolume calls blixard.host.v1.HostService.ReadMovingVolume.
 func (c *hostServiceClient) ReadMovingVolume(ctx context.Context, req *v1.ReadMovingVolumeRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
 	return c.readMovingVolume.CallServerStream(ctx, connect.NewRequest(req))
@@ -713,6 +753,10 @@ type HostServiceHandler interface {
 	MeasureFiles(context.Context, *v1.MeasureFilesRequest) (*v1.MeasureFilesResponse, error)
 	// InspectImport measures and checks a path that is to become a disk.
 	InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error
+	// KeepBlocks blocks some services of microvm.nix, and returns the state of all blocks of the host.
+	KeepBlocks(context.Context, *v1.KeepBlocksRequest) (*v1.KeepBlocksResponse, error)
+	// LiftBlock lifts a block, unless another VM has claimed it since KeepBlocks has returned it.
+	LiftBlock(context.Context, *v1.LiftBlockRequest) (*v1.LiftBlockResponse, error)
 	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
 	ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest, *connect.ServerStream[v1.Chunk]) error
@@ -870,6 +914,18 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("InspectImport")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceKeepBlocksHandler := connect.NewUnaryHandlerSimple(
+		HostServiceKeepBlocksProcedure,
+		svc.KeepBlocks,
+		connect.WithSchema(hostServiceMethods.ByName("KeepBlocks")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceLiftBlockHandler := connect.NewUnaryHandlerSimple(
+		HostServiceLiftBlockProcedure,
+		svc.LiftBlock,
+		connect.WithSchema(hostServiceMethods.ByName("LiftBlock")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostServiceReadMovingVolumeHandler := connect.NewServerStreamHandlerSimple(
 		HostServiceReadMovingVolumeProcedure,
 		svc.ReadMovingVolume,
@@ -994,6 +1050,10 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceMeasureFilesHandler.ServeHTTP(w, r)
 		case HostServiceInspectImportProcedure:
 			hostServiceInspectImportHandler.ServeHTTP(w, r)
+		case HostServiceKeepBlocksProcedure:
+			hostServiceKeepBlocksHandler.ServeHTTP(w, r)
+		case HostServiceLiftBlockProcedure:
+			hostServiceLiftBlockHandler.ServeHTTP(w, r)
 		case HostServiceReadMovingVolumeProcedure:
 			hostServiceReadMovingVolumeHandler.ServeHTTP(w, r)
 		case HostServiceReadArtifactProcedure:
@@ -1101,6 +1161,14 @@ func (UnimplementedHostServiceHandler) MeasureFiles(context.Context, *v1.Measure
 
 func (UnimplementedHostServiceHandler) InspectImport(context.Context, *v1.InspectImportRequest, *connect.ServerStream[v1.InspectImportResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.InspectImport is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) KeepBlocks(context.Context, *v1.KeepBlocksRequest) (*v1.KeepBlocksResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.KeepBlocks is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) LiftBlock(context.Context, *v1.LiftBlockRequest) (*v1.LiftBlockResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.LiftBlock is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest, *connect.ServerStream[v1.Chunk]) error {

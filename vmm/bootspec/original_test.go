@@ -1,10 +1,9 @@
-package executor
+package bootspec
 
 import (
 	"slices"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -33,7 +32,7 @@ func TestEachNameOfAnOriginalIsChecked(t *testing.T) {
 		"a name that leads outside": {spec: flake(`"../db"`), want: []string{own}},
 		"an earlier take-over":      {spec: flake(""), original: "/srv/vms/mail", want: []string{"/srv/vms/mail", own}},
 	} {
-		got := originalsOf(&logv1.Assignment{Name: "db-1", Spec: test.spec, Original: test.original})
+		got := OriginalsOf("db-1", test.spec, test.original)
 		if !slices.Equal(got, test.want) {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
@@ -41,8 +40,8 @@ func TestEachNameOfAnOriginalIsChecked(t *testing.T) {
 }
 
 func TestServiceOfAnOriginalIsNoPattern(t *testing.T) {
-	for name, want := range map[string]string{"my-db_1.x": "microvm@my-db_1.x.service", "a *": `microvm@a\x20\x2a.service`} {
-		if got := serviceOf(name); got != want {
+	for name, want := range map[string]string{"my-db_1.x": "microvm@my-db_1.x", "a *": `microvm@a\x20\x2a`} {
+		if got := OriginalService("/srv/vms/" + name); got != want {
 			t.Errorf("%q has the service %s, want %s", name, got, want)
 		}
 	}

@@ -354,6 +354,8 @@ func Imports(c *Config) {
 	mix.Safety = 180 * time.Second
 	mix.BuildFails = 0.1
 	mix.Weights["Clog"] = 2
+	mix.Weights["OldServiceStarts"] = 6
+	mix.Weights["Unblock"] = 10
 }
 
 // slowContainers is Containers with slower users and fewer faults. Otherwise few VMs would run when a new kernel arrives.

@@ -42,6 +42,7 @@ const (
 )
 
 func (ck *importsChecker) subscribe(w *env) {
+	watchOldServices(w)
 	w.onGap(ck.loadState)
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.OriginalCopied) { ck.onCopy(w, e) })

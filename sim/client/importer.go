@@ -81,7 +81,7 @@ func (c *client) drawImporterOp() proto.Message {
 	switch draw := r.IntN(20); {
 	case !vm.Run && draw < 12:
 		return &logv1.PowerOp{Name: name, Run: true, NewDisks: c.missingDisks(vm)}
-	case draw < 1:
+	case draw < 1, vm.Original != "" && draw < 4: // only then can its old service be unblocked
 		return &logv1.DeleteVMOp{Name: name}
 	case draw < 2:
 		return &logv1.PowerOp{Name: name}

@@ -38,6 +38,7 @@ var kinds = []drawable{
 	BlockPorts{}, ClaimAddress{},
 	SlowCommit{}, Comeback{}, ReusedID{}, NixWipe{},
 	SyncsSlow{}, FreezerBroken{}, Broken{}, BadLink{},
+	OldServiceStarts{}, Unblock{},
 }
 
 // Names has the names of kinds, in the same order.

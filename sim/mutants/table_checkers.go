@@ -175,6 +175,10 @@ var checkerBugs = []Mutant{
 		Name: "OriginalIsForgotten", What: "a new VM gets a share that a deleted one has imported",
 		Caught: []string{check.OriginalIsUnused}, Harder: sim.Imports,
 	},
+	{
+		Name: "DeletedVMCountsAsGone", What: "the old service is unblocked while a deleted VM may still run",
+		Caught: []string{check.OldServiceIsOff}, Story: unblockWhileHostIsCutOff,
+	},
 	// images
 	{
 		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",

@@ -528,6 +528,10 @@ func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason
 	if err := d.Machine.storeOf(dir)(dir.Record); err != nil {
 		return vocab.StartFailed, err.Error()
 	}
+	if err := d.Machine.claimOldService(a.Assignment); err != "" {
+		dir.chancesToRun--
+		return vocab.OriginalOn, err
+	}
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
 		dir.chancesToRun--
 		return vocab.PortTaken, err

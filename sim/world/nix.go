@@ -204,6 +204,10 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 		d.endBuild(a.Instance.UID, "the directory is gone")
 		return
 	}
+	if err := m.claimOldService(a.Assignment); err != "" {
+		d.endBuild(a.Instance.UID, err)
+		return
+	}
 	if err := d.populateVolumes(a); err != "" {
 		d.endBuild(a.Instance.UID, err)
 		return

@@ -60,6 +60,7 @@ type World struct {
 	openCalls map[*servedCall]bool
 
 	Machines      []*Machine
+	OldServices   []*OldService
 	RunningGuests map[string][]*Guest // the guests of all machines that may run code or are suspended, by uid
 	byAddress     map[string]*Machine
 	machinesByID  map[uint64][]*Machine // all machines that ever had a node id, in index order

@@ -1,0 +1,78 @@
+package fault
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/sim/world"
+)
+
+// OldServiceStarts tries to start a service of microvm.nix that a VM takes over, or has taken over.
+type OldServiceStarts struct {
+	Service world.Number
+	For     time.Duration
+}
+
+func (OldServiceStarts) draw(d drawer) Fault { return OldServiceStarts{d.drawVM(), d.drawDuration()} }
+
+func (f OldServiceStarts) inject(w *target) bool {
+	service := w.someOldService(f.Service)
+	if service == nil {
+		return false
+	}
+	if service.Start() {
+		w.undoAfter(f, f.For, func() { service.IsRunning = false })
+	}
+	return true
+}
+
+// Unblock runs 'node unblock' for such a service, and then tries to start it. The server's request to the host is under way for Delay.
+type Unblock struct {
+	Service    world.Number
+	Delay, For time.Duration
+}
+
+func (Unblock) draw(d drawer) Fault {
+	return Unblock{d.drawVM(), d.drawBetween(time.Millisecond, 10*time.Second), d.drawDuration()}
+}
+
+func (f Unblock) inject(w *target) bool {
+	service := w.someOldService(f.Service)
+	view := w.View()
+	if service == nil || service.BlockedFor == "" || view == nil {
+		return false
+	}
+
+	// The read is linearizable, so a deposed leader does not answer.
+	if view.Meta().Generation != w.Generation || view.Revision() < w.Newest.Index {
+		return false
+	}
+	uid := service.BlockedFor
+	if view.CheckUnblock(service.Name) != nil {
+		return true
+	}
+
+	w.RunLater(int64(f.Delay), func() {
+		service.Lift(uid)
+		if w.Phase == world.Safety && service.Start() {
+			w.undoAfter(f, f.For, func() { service.IsRunning = false })
+		}
+	})
+	return true
+}
+
+// someOldService selects a service, which may be one whose take-over has not reached its host yet. The result may be nil.
+func (w *target) someOldService(n world.Number) *world.OldService {
+	for _, name := range slices.Sorted(maps.Keys(w.Newest.VMs)) {
+		vm := w.Newest.VMs[name]
+		if m := w.ByID(vm.ShareNodeId); m != nil && vm.TakeOver != "" {
+			m.OldService(vm.TakeOver)
+		}
+	}
+
+	if len(w.OldServices) == 0 {
+		return nil
+	}
+	return w.OldServices[int(n)%len(w.OldServices)]
+}

@@ -61,6 +61,7 @@ func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	}
 
 	tx.putRecord(nodeKey(node.Id), node)
+	tx.withdrawName(node.Name)
 	tx.addEvent(vocab.EventNodeAdded, "", node.Name, text.NodeAddress(node.Address))
 
 	// A single host has needed no leases, because its VMs could start nowhere else.
@@ -118,14 +119,18 @@ func (tx *tx) admitNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	}
 
 	if admitted := tx.Member(caller.Key); admitted != nil { // the first answer was lost
-		return nodeResponse(admitted)
+		return repeatAdmission(admitted, op)
+	}
+	invitation := tx.token(caller.Token)
+	if refusal := checkInvitedName(invitation, op.GetName()); refusal != nil {
+		return refusal
 	}
 	if other := tx.NodeAt(op.GetAddress()); other != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, other.Name, other.Address)
 	}
 
 	// The key and the role come from the credential, whatever the request claims.
-	role := tx.token(caller.Token).GetNodeRole()
+	role := invitation.GetNodeRole()
 	op = clone(op)
 	op.Key = caller.Key
 	if !tx.Voting().AdmitsServer(role) {
@@ -147,6 +152,15 @@ func (tx *tx) admitNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	}
 	tx.putRecord(nodeKey(node.Id), node)
 	return nodeResponse(node)
+}
+
+// repeatAdmission returns the record of a member that repeats its join. The clones of a machine that has begun to join
+// have one key, and must not become one node.
+func repeatAdmission(admitted *logv1.Node, op *logv1.AddNodeOp) *logv1.Response {
+	if !op.GetAnyName() && op.GetName() != admitted.Name {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.JoinedUnderOtherName, admitted.Name)
+	}
+	return nodeResponse(admitted)
 }
 
 // MaxAddress is the most bytes in the address of a node.
@@ -253,6 +267,9 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	isEvicted := op.Lost && op.Evict
 	if isEvicted && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		tx.exposeKeys(old)
+	}
+	if isEvicted { // machines share these invitations, so the intruder may have them
+		tx.deleteTokens(hasNames)
 	}
 
 	if op.Lost {

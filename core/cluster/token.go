@@ -78,6 +78,11 @@ func (s *State) CheckTokenEnd(credential *logv1.Credential, wallTime int64) *log
 		return nil
 	}
 
+	// A member that repeats its join needs no invitation, but still shows the one that stays for the other names.
+	if hasNames(token) && s.Member(credential.Key) != nil {
+		return nil
+	}
+
 	mark.Reach("access: a token has ended only by the wall clock")
 	const layout = "2006-01-02 15:04:05"
 	now := &timestamppb.Timestamp{Seconds: wallTime / record.Second}
@@ -120,9 +125,12 @@ func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
 		return text.Invalid("lifetime", text.TokenLifetime)
 	}
 
-	// The invitation of a node has neither a user's role nor a name.
+	// The invitation of a node has neither a user's role nor a user's name.
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
-		return nil
+		return validateInvitedNames(op.NodeNames)
+	}
+	if len(op.NodeNames) > 0 {
+		return text.Invalid("node_names", text.NamesOnlyForNodes)
 	}
 	if !validRole(op.Role) {
 		return text.Invalid("role", text.RoleInvalid)
@@ -144,6 +152,9 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_API && slices.ContainsFunc(existing, isNamesake) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.TokenNameInUse, op.Name)
 	}
+	if refusal := tx.checkNoMemberIsInvited(op.NodeNames); refusal != nil {
+		return refusal
+	}
 
 	lifetime := op.LifetimeMs * record.Millisecond
 	token := &logv1.Token{
@@ -156,7 +167,8 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		LifetimeMs: op.LifetimeMs,
 	}
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
-		token.NodeRole = tx.Voting().InvitedRole(op.NodeRole)
+		token.NodeNames = slices.Compact(slices.Sorted(slices.Values(op.NodeNames)))
+		token.NodeRole = tx.invitedRole(op.NodeRole, token.NodeNames)
 	} else {
 		token.Name = op.Name
 		token.Role = op.Role
@@ -191,8 +203,11 @@ func (tx *tx) deleteAllTokens() {
 	tx.deleteTokens(func(*logv1.Token) bool { return true })
 }
 
+// spendToken deletes the invitation in a credential, unless that has names: see withdrawName.
 func (tx *tx) spendToken(c *logv1.Credential) {
-	tx.deleteRecord(tokenPrefix + c.Token)
+	if token := tx.token(c.Token); token != nil && !hasNames(token) {
+		tx.deleteRecord(tokenPrefix + c.Token)
+	}
 }
 
 func (tx *tx) deleteTokens(matches func(*logv1.Token) bool) (deleted []*logv1.Token) {

@@ -169,11 +169,26 @@ func DescribeToken(t *logv1.Token) string {
 		return text.TokenForAPI.With(t.Id, t.Name, DescribeRole(t.Role))
 	case t.Kind == logv1.TokenKind_TOKEN_KIND_USER:
 		return text.TokenForUser.With(t.Id, t.Name, DescribeRole(t.Role))
-	case t.NodeRole == logv1.NodeRole_NODE_ROLE_UNSPECIFIED:
-		return text.TokenForNode.With(t.Id, "auto")
+	case len(t.NodeNames) > 0:
+		return text.TokenForNodes.With(t.Id, DescribeInvitedNames(t), describeNodeRole(t.NodeRole))
 	}
-	role := strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")
-	return text.TokenForNode.With(t.Id, strings.ToLower(role))
+	return text.TokenForNode.With(t.Id, describeNodeRole(t.NodeRole))
+}
+
+func describeNodeRole(role logv1.NodeRole) string {
+	if role == logv1.NodeRole_NODE_ROLE_UNSPECIFIED {
+		return "auto"
+	}
+	return strings.ToLower(strings.TrimPrefix(role.String(), "NODE_ROLE_"))
+}
+
+// DescribeInvitedNames returns the first few names that an invitation can still admit.
+func DescribeInvitedNames(t *logv1.Token) string {
+	const maxShown = 10
+	if len(t.NodeNames) <= maxShown {
+		return strings.Join(t.NodeNames, ", ")
+	}
+	return strings.Join(t.NodeNames[:maxShown], ", ") + ", ..."
 }
 
 // DescribeRole returns the name of a role, such as "admin".

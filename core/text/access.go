@@ -17,8 +17,19 @@ var (
 	InvitedAsHost = define("InvitedAsHost",
 		"the invitation is for a host, and this node does not run VMs",
 		"create another invitation with 'blixard node invite --role server'")
-	KeyInUse         = define("KeyInUse", "another user or node has the same key", "use a new key")
-	NodeAddressInUse = define("NodeAddressInUse",
+	InvitedNameIsMember = define("InvitedNameIsMember",
+		"the node %[1]s is a member already",
+		"leave that name out; if its machine is gone or was reinstalled, first run 'blixard node remove --lost %[1]s'")
+	JoinedUnderOtherName = define("JoinedUnderOtherName",
+		"the cluster has admitted the key of this machine as the node %[1]s",
+		"give this node that name again, or if this machine is a clone, delete the file \"joining\" in its data directory; "+
+			"then run 'blixard node restart'")
+	NameNotInvited = define("NameNotInvited",
+		"the invitation is not for %[1]s, or %[1]s has joined with it already; it can still admit %[2]s",
+		"correct the name of this machine, or let an admin run 'blixard node invite %[1]s'")
+	NamesOnlyForNodes = define("NamesOnlyForNodes", "only an invitation for nodes can have their names", "leave the names out")
+	KeyInUse          = define("KeyInUse", "another user or node has the same key", "use a new key")
+	NodeAddressInUse  = define("NodeAddressInUse",
 		"the node %[1]s has the address %[2]s",
 		"use another address, or remove that node first: 'blixard node remove --lost %[1]s'")
 	NodesOnly   = define("NodesOnly", "only a %[2]s of the cluster may do this, and %[1]s is not one", "")
@@ -32,10 +43,11 @@ var (
 	TokenExpired = define("TokenExpired",
 		"the token has expired: it was valid until %[1]s UTC, and the clock of a server shows %[2]s UTC",
 		"ask an admin for a new token; if one of these times is wrong, first correct the clocks of the servers")
-	TokenForAPI  = define("TokenForAPI", "token %[1]s: the API token %[2]s, with the role %[3]s", "")
-	TokenForNode = define("TokenForNode", "token %[1]s: an invitation for a node, with the role %[2]s", "")
-	TokenForUser = define("TokenForUser", "token %[1]s: an invitation for the user %[2]s, with the role %[3]s", "")
-	TokenInvalid = define("TokenInvalid",
+	TokenForAPI   = define("TokenForAPI", "token %[1]s: the API token %[2]s, with the role %[3]s", "")
+	TokenForNode  = define("TokenForNode", "token %[1]s: an invitation for a node, with the role %[2]s", "")
+	TokenForNodes = define("TokenForNodes", "token %[1]s: an invitation for the nodes %[2]s, with the role %[3]s", "")
+	TokenForUser  = define("TokenForUser", "token %[1]s: an invitation for the user %[2]s, with the role %[3]s", "")
+	TokenInvalid  = define("TokenInvalid",
 		"the token is not valid here: it has expired, was revoked or used, or has another purpose",
 		"ask an admin for a new token")
 	TokenKindInvalid = define("TokenKindInvalid", "the kind of the token is missing or unknown", "create a token for a node, a user or the API")

@@ -40,8 +40,15 @@ var defaultLifetimes = map[blixardv1.TokenKind]time.Duration{
 	blixardv1.TokenKind_TOKEN_KIND_API:  90 * 24 * time.Hour,
 }
 
+// namedInvitationLifetime is longer than that of other invitations, because a machine may be installed weeks after its
+// secrets were committed.
+const namedInvitationLifetime = 30 * 24 * time.Hour
+
 func (s accessService) CreateToken(ctx context.Context, req *blixardv1.CreateTokenRequest) (*blixardv1.Token, error) {
 	lifetime := defaultLifetimes[req.Kind]
+	if len(req.NodeNames) > 0 {
+		lifetime = namedInvitationLifetime
+	}
 	if req.Lifetime != nil {
 		lifetime = max(0, req.Lifetime.AsDuration())
 	}
@@ -50,6 +57,7 @@ func (s accessService) CreateToken(ctx context.Context, req *blixardv1.CreateTok
 		Name:       req.Name,
 		Role:       logv1.Role(req.Role),
 		NodeRole:   logv1.NodeRole(req.NodeRole),
+		NodeNames:  req.NodeNames,
 		LifetimeMs: uint64(lifetime.Milliseconds()),
 	}
 

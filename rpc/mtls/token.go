@@ -53,6 +53,17 @@ func ParseToken(text string) (*Token, error) {
 	return token, nil
 }
 
+// FindToken is ParseToken for the first token in a text, such as the whole output of 'blixard node invite'.
+func FindToken(text string) (*Token, error) {
+	start := strings.Index(text, TokenPrefix)
+	if start < 0 {
+		return ParseToken(text) // for the error
+	}
+	word := strings.Fields(text[start:])[0]
+	token, _, _ := strings.Cut(word, `"`) // -o json has quotes
+	return ParseToken(token)
+}
+
 // HasToken reports whether a text contains the beginning of a token of any version.
 func HasToken(text string) bool { return anyTokenPrefix.MatchString(text) }
 

@@ -13,6 +13,7 @@ func Token(t *logv1.Token) *blixardv1.Token {
 		Name:       t.Name,
 		Role:       blixardv1.Role(t.Role),
 		NodeRole:   blixardv1.NodeRole(t.NodeRole),
+		NodeNames:  t.NodeNames,
 		ExpireTime: t.ExpireTime,
 		Creator:    t.Creator,
 	}

@@ -217,7 +217,9 @@ type Token struct {
 	// The user who created the token.
 	Creator string `protobuf:"bytes,7,opt,name=creator,proto3" json:"creator,omitempty"`
 	// The token itself, which begins with "blx4.". Only CreateToken returns it.
-	Secret        string `protobuf:"bytes,8,opt,name=secret,proto3" json:"secret,omitempty"`
+	Secret string `protobuf:"bytes,8,opt,name=secret,proto3" json:"secret,omitempty"`
+	// The names of the nodes that the invitation can still admit. Empty: one node with any name.
+	NodeNames     []string `protobuf:"bytes,2200,rep,name=node_names,json=nodeNames,proto3" json:"node_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -306,6 +308,13 @@ func (x *Token) GetSecret() string {
 		return x.Secret
 	}
 	return ""
+}
+
+func (x *Token) GetNodeNames() []string {
+	if x != nil {
+		return x.NodeNames
+	}
+	return nil
 }
 
 // User is a person with a key, or the callers at the Unix socket of a node.
@@ -614,11 +623,13 @@ type CreateTokenRequest struct {
 	// The rights that the token grants. Required, except for a node.
 	Role     Role     `protobuf:"varint,3,opt,name=role,proto3,enum=blixard.v1.Role" json:"role,omitempty"`
 	NodeRole NodeRole `protobuf:"varint,4,opt,name=node_role,json=nodeRole,proto3,enum=blixard.v1.NodeRole" json:"node_role,omitempty"`
-	// How long the token is valid. Default: 1 h for a node, 24 h for a user, 90 days for an API token.
+	// How long the token is valid. Default: 1 h for a node, 30 days with node_names, 24 h for a user, 90 days for an API token.
 	// If the caller uses a token, the new one ends no later than that.
 	Lifetime *durationpb.Duration `protobuf:"bytes,5,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
 	// A server without a port opens one, at this HOST:PORT (default: an address of its machine).
-	Advertise     string `protobuf:"bytes,6,opt,name=advertise,proto3" json:"advertise,omitempty"`
+	Advertise string `protobuf:"bytes,6,opt,name=advertise,proto3" json:"advertise,omitempty"`
+	// The invitation admits only nodes with these names, and each of them once. No member may have one of them.
+	NodeNames     []string `protobuf:"bytes,2200,rep,name=node_names,json=nodeNames,proto3" json:"node_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -693,6 +704,13 @@ func (x *CreateTokenRequest) GetAdvertise() string {
 		return x.Advertise
 	}
 	return ""
+}
+
+func (x *CreateTokenRequest) GetNodeNames() []string {
+	if x != nil {
+		return x.NodeNames
+	}
+	return nil
 }
 
 type ListTokensRequest struct {
@@ -1510,7 +1528,7 @@ var File_blixard_v1_access_proto protoreflect.FileDescriptor
 const file_blixard_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/access.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9e\x02\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbe\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x15.blixard.v1.TokenKindR\x04kind\x12\x12\n" +
@@ -1520,7 +1538,9 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\vexpire_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"expireTime\x12\x18\n" +
 	"\acreator\x18\a \x01(\tR\acreator\x12\x16\n" +
-	"\x06secret\x18\b \x01(\tR\x06secret\"\x8f\x01\n" +
+	"\x06secret\x18\b \x01(\tR\x06secret\x12\x1e\n" +
+	"\n" +
+	"node_names\x18\x98\x11 \x03(\tR\tnodeNames\"\x8f\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12$\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.blixard.v1.RoleR\x04role\x12\x10\n" +
@@ -1543,14 +1563,16 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x06former\x18\x04 \x01(\bR\x06former\":\n" +
 	"\bEviction\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x81\x02\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xa1\x02\n" +
 	"\x12CreateTokenRequest\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.blixard.v1.TokenKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12$\n" +
 	"\x04role\x18\x03 \x01(\x0e2\x10.blixard.v1.RoleR\x04role\x121\n" +
 	"\tnode_role\x18\x04 \x01(\x0e2\x14.blixard.v1.NodeRoleR\bnodeRole\x125\n" +
 	"\blifetime\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\blifetime\x12\x1c\n" +
-	"\tadvertise\x18\x06 \x01(\tR\tadvertise\"\x13\n" +
+	"\tadvertise\x18\x06 \x01(\tR\tadvertise\x12\x1e\n" +
+	"\n" +
+	"node_names\x18\x98\x11 \x03(\tR\tnodeNames\"\x13\n" +
 	"\x11ListTokensRequest\"?\n" +
 	"\x12ListTokensResponse\x12)\n" +
 	"\x06tokens\x18\x01 \x03(\v2\x11.blixard.v1.TokenR\x06tokens\"C\n" +

@@ -21,7 +21,7 @@ import (
 type NodeCmd struct {
 	List     nodeListCmd       `cmd:"" aliases:"ls" help:"List nodes."`
 	Get      nodeGetCmd        `cmd:"" help:"Show a node."`
-	Invite   nodeInviteCmd     `cmd:"" help:"Print the command that adds another machine."`
+	Invite   nodeInviteCmd     `cmd:"" help:"Print an invitation that adds other machines."`
 	Remove   removeCmd         `cmd:"" aliases:"rm" help:"Remove a node from the cluster."`
 	Promote  nodePromoteCmd    `cmd:"" group:"Rarely needed:" help:"Give a node a vote. A host becomes a server, and its VMs continue to run."`
 	Demote   nodeDemoteCmd     `cmd:"" group:"Rarely needed:" help:"Remove the vote of a server. The server keeps the state of the cluster."`
@@ -247,23 +247,32 @@ func changeNodesQuietly(cli *cmdclient.Client, names []string, request func(id, 
 }
 
 type nodeInviteCmd struct {
-	Role string        `enum:"auto,server,standby,host" default:"auto" help:"server (votes), standby (a server without a vote), host (only runs VMs), or auto: a server if the cluster has fewer than three."`
-	TTL  time.Duration `name:"ttl" default:"1h" help:"How long the invitation is valid."`
+	Names []string       `arg:"" optional:"" name:"name" help:"Names of the machines, each of which can join once (default: one machine with any name)."`
+	Role  string         `enum:"auto,server,standby,host" default:"auto" help:"server (votes), standby (a server without a vote), host (only runs VMs), or auto: a server if the cluster has fewer than three."`
+	TTL   *time.Duration `name:"ttl" help:"How long the invitation is valid (default 1h, and 720h with names)."`
 	AdvertiseFlag
 }
 
 func (*nodeInviteCmd) Help() string {
 	return "Install Blixard on the new machine, and run the printed 'blixard cluster join' there as root. " +
-		"The node is named after the machine's host name."
+		"The node is named after the machine's host name.\n\n" +
+		"With names, only the token is printed. A machine joins by itself if its setting invitation_file names a file with that token."
 }
 
 func (c *nodeInviteCmd) Run(cli *cmdclient.Client) error {
 	role := blixardv1.NodeRole_value["NODE_ROLE_"+strings.ToUpper(c.Role)] // auto becomes the unspecified role
 	request := &blixardv1.CreateTokenRequest{
 		Kind:      blixardv1.TokenKind_TOKEN_KIND_NODE,
-		Lifetime:  durationpb.New(c.TTL),
 		Advertise: c.Advertise,
 		NodeRole:  blixardv1.NodeRole(role),
+		NodeNames: c.Names,
+	}
+	if c.TTL != nil {
+		request.Lifetime = durationpb.New(*c.TTL)
+	}
+
+	if len(c.Names) > 0 {
+		return printToken(cli, request, "Save it on these machines, in the file that their setting invitation_file names:", "")
 	}
 	return printToken(cli, request, "Run this on one other machine:", JoinCommand+" ")
 }

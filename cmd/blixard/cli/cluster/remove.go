@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -150,7 +149,7 @@ func printTokensOf(cli *cmdclient.Client, node, outcome string) error {
 		fmt.Fprintf(cli.Err, "These tokens were created on %s. They %s:\n", node, outcome)
 	}
 	for _, token := range tokens {
-		fmt.Fprintf(cli.Err, "  %d  %s  %s\n", token.Id, output.KebabCase(token.Kind.String(), "TOKEN_KIND_"), cmp.Or(token.Name, "-"))
+		fmt.Fprintf(cli.Err, "  %d  %s  %s\n", token.Id, output.KebabCase(token.Kind.String(), "TOKEN_KIND_"), tokenNameText(token))
 	}
 	return nil
 }
@@ -282,6 +281,9 @@ func (c *removeCmd) printConsequences(cli *cmdclient.Client, node *blixardv1.Nod
 	}
 
 	if !c.hasKeys {
+		if c.Evict {
+			fmt.Fprintf(cli.Err, "Each invitation with names is revoked, because %s may have it.\n", c.Name)
+		}
 		return printTokensOf(cli, c.Name, "are revoked, with all tokens that were created with them")
 	}
 	fmt.Fprintf(cli.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+

@@ -78,9 +78,14 @@ func (c *tokenListCmd) Run(cli *cmdclient.Client) error {
 	for _, token := range all.Tokens {
 		id := fmt.Sprint(token.Id)
 		kind := output.KebabCase(token.Kind.String(), "TOKEN_KIND_")
-		table.AddRow(id, id, kind, cmp.Or(token.Name, "-"), tokenRoleText(token), output.Date(token.ExpireTime), token.Creator)
+		table.AddRow(id, id, kind, tokenNameText(token), tokenRoleText(token), output.Date(token.ExpireTime), token.Creator)
 	}
 	return cli.Print(all, table)
+}
+
+// tokenNameText returns the name of a token or of its user, or the names of the nodes that it can still admit.
+func tokenNameText(token *blixardv1.Token) string {
+	return cmp.Or(token.Name, strings.Join(token.NodeNames, ","), "-")
 }
 
 // tokenRoleText returns the role that a token gives to its user or node.
@@ -147,7 +152,7 @@ func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 		}
 	}
 
-	token, err := mtls.ParseToken(extractToken(line))
+	token, err := mtls.FindToken(line)
 	if err != nil {
 		return nil, &failure.Failure{
 			Code: failure.ExitUsage,
@@ -156,17 +161,6 @@ func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 		}
 	}
 	return token, nil
-}
-
-// extractToken returns the token in a line, or the whole line if it has none.
-func extractToken(line string) string {
-	start := strings.Index(line, mtls.TokenPrefix)
-	if start < 0 {
-		return line
-	}
-	word := strings.Fields(line[start:])[0]
-	token, _, _ := strings.Cut(word, `"`) // -o json has quotes
-	return token
 }
 
 // AdviseInvitation names the command that replaces an invitation which a cluster has rejected.

@@ -85,7 +85,7 @@ type TokenKind int32
 
 const (
 	TokenKind_TOKEN_KIND_UNSPECIFIED TokenKind = 0
-	// Admits one node.
+	// Admits one node, or one for each of Token.node_names.
 	TokenKind_TOKEN_KIND_NODE TokenKind = 1
 	// Admits one key of a user.
 	TokenKind_TOKEN_KIND_USER TokenKind = 2
@@ -610,7 +610,9 @@ type Token struct {
 	// The principal that created the token.
 	Creator string `protobuf:"bytes,9,opt,name=creator,proto3" json:"creator,omitempty"`
 	// The time from the creation to the deadline, in milliseconds.
-	LifetimeMs    uint64 `protobuf:"varint,10,opt,name=lifetime_ms,json=lifetimeMs,proto3" json:"lifetime_ms,omitempty"`
+	LifetimeMs uint64 `protobuf:"varint,10,opt,name=lifetime_ms,json=lifetimeMs,proto3" json:"lifetime_ms,omitempty"`
+	// The names that an invitation can still admit, sorted. Empty: one node with any name.
+	NodeNames     []string `protobuf:"bytes,2200,rep,name=node_names,json=nodeNames,proto3" json:"node_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -715,6 +717,13 @@ func (x *Token) GetLifetimeMs() uint64 {
 	return 0
 }
 
+func (x *Token) GetNodeNames() []string {
+	if x != nil {
+		return x.NodeNames
+	}
+	return nil
+}
+
 type CreateTokenOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hash          string                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
@@ -723,6 +732,7 @@ type CreateTokenOp struct {
 	Role          Role                   `protobuf:"varint,4,opt,name=role,proto3,enum=blixard.log.v1.Role" json:"role,omitempty"`
 	NodeRole      NodeRole               `protobuf:"varint,5,opt,name=node_role,json=nodeRole,proto3,enum=blixard.log.v1.NodeRole" json:"node_role,omitempty"`
 	LifetimeMs    uint64                 `protobuf:"varint,6,opt,name=lifetime_ms,json=lifetimeMs,proto3" json:"lifetime_ms,omitempty"`
+	NodeNames     []string               `protobuf:"bytes,2200,rep,name=node_names,json=nodeNames,proto3" json:"node_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -797,6 +807,13 @@ func (x *CreateTokenOp) GetLifetimeMs() uint64 {
 		return x.LifetimeMs
 	}
 	return 0
+}
+
+func (x *CreateTokenOp) GetNodeNames() []string {
+	if x != nil {
+		return x.NodeNames
+	}
+	return nil
 }
 
 type DeleteTokenOp struct {
@@ -1222,7 +1239,7 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"\xe3\x02\n" +
+	"createTime\"\x83\x03\n" +
 	"\x05Token\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\tR\x04hash\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12-\n" +
@@ -1236,7 +1253,9 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\acreator\x18\t \x01(\tR\acreator\x12\x1f\n" +
 	"\vlifetime_ms\x18\n" +
 	" \x01(\x04R\n" +
-	"lifetimeMs\"\xe8\x01\n" +
+	"lifetimeMs\x12\x1e\n" +
+	"\n" +
+	"node_names\x18\x98\x11 \x03(\tR\tnodeNames\"\x88\x02\n" +
 	"\rCreateTokenOp\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\tR\x04hash\x12-\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x19.blixard.log.v1.TokenKindR\x04kind\x12\x12\n" +
@@ -1244,7 +1263,9 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x04role\x18\x04 \x01(\x0e2\x14.blixard.log.v1.RoleR\x04role\x125\n" +
 	"\tnode_role\x18\x05 \x01(\x0e2\x18.blixard.log.v1.NodeRoleR\bnodeRole\x12\x1f\n" +
 	"\vlifetime_ms\x18\x06 \x01(\x04R\n" +
-	"lifetimeMs\"\x1f\n" +
+	"lifetimeMs\x12\x1e\n" +
+	"\n" +
+	"node_names\x18\x98\x11 \x03(\tR\tnodeNames\"\x1f\n" +
 	"\rDeleteTokenOp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"\t\n" +
 	"\aLoginOp\"I\n" +

@@ -456,6 +456,9 @@ type Status struct {
 	CAHash []byte
 	// Behind is set by a daemon that can't run its node because of ErrBehind, or of a newer generation. Only Identity is valid then.
 	Behind error
+	// JoinProblem is set by a daemon in no cluster that should join one by itself. Its message says why the node
+	// hasn't, and begins with a verb.
+	JoinProblem *logv1.Error
 	// The next six fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid

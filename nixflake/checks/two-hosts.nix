@@ -24,6 +24,7 @@ let
       enable = true;
       openFirewall = true;
       settings = {
+        invitation_file = "/run/invitation";
         listen = "0.0.0.0:7946";
         advertise = "${config.networking.primaryIPAddress}:7946";
       };
@@ -55,7 +56,9 @@ in
 
     with subtest("join"):
         alpha.succeed("blixard cluster init")
-        beta.succeed(alpha.succeed("blixard node invite | grep -o 'blixard cluster join .*'").strip())
+        invitation = alpha.succeed("blixard node invite beta 2>/dev/null").strip()
+        beta.succeed(f"echo {invitation} >/run/invitation")
+        alpha.wait_until_succeeds("blixard node list | grep -E '^beta +Ready'")
         alpha.succeed("blixard node cordon beta")
 
     with subtest("deploy"):

@@ -54,11 +54,13 @@ type Membership interface {
 	Rejoin(ctx context.Context, server, caFingerprint string) error
 }
 
-// Joining is a request to join a cluster. The fields are those of JoinClusterRequest.
+// Joining is a request to join a cluster. Most fields are those of JoinClusterRequest.
 type Joining struct {
 	Invitation         *mtls.Token
 	Advertise          string
 	Allow, AllowInputs []string
+	// NeedsOwnName refuses the join if a member has the node's name. Otherwise a default name gets a number.
+	NeedsOwnName bool
 }
 
 // HasFlags reports whether the request allows any VMs or inputs.

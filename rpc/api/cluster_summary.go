@@ -17,6 +17,8 @@ const thirdServer = "A small machine with 'blixard serve --role server' is enoug
 // clusterSummary describes the health of the cluster as this node sees it.
 func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	switch {
+	case st.JoinProblem != nil:
+		return "This node is not in a cluster, and " + st.JoinProblem.Message + ". Next, " + st.JoinProblem.Advice + "."
 	case st.Identity.ClusterID == "":
 		return "This node is not in a cluster: create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'."
 	case st.Removed:

@@ -64,8 +64,12 @@ func (s Store) Identity() core.Identity { return s.Status().Identity }
 
 // CheckMember returns an error unless the node is in a cluster.
 func (s Store) CheckMember() error {
-	if s.Identity().ClusterID != "" {
+	status := s.Status()
+	if status.Identity.ClusterID != "" {
 		return nil
+	}
+	if problem := status.JoinProblem; problem != nil {
+		return apierr.FailedPrecondition("this node is not in a cluster, and "+problem.Message, problem.Advice)
 	}
 	return apierr.FailedPrecondition("this node is not in a cluster yet",
 		"create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'")

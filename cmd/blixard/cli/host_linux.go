@@ -14,6 +14,7 @@ type (
 	restoreCmd     = host.RestoreCmd
 	rejoinCmd      = host.RejoinCmd
 	nodeRestartCmd = host.NodeRestartCmd
+	checkConfigCmd = host.CheckConfigCmd
 )
 
 var (

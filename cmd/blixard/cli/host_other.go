@@ -24,6 +24,7 @@ type (
 	restoreCmd     = linuxOnlyCmd
 	rejoinCmd      = linuxOnlyCmd
 	nodeRestartCmd = linuxOnlyCmd
+	checkConfigCmd = linuxOnlyCmd
 )
 
 const onlyClient = "nodes and their VMs run only on Linux, so Blixard is only a client on this machine"

@@ -86,7 +86,9 @@ func (d *daemon) Status() core.Status {
 	}
 	live := d.live.Load()
 	if live == nil {
-		return core.Status{Identity: d.self}
+		d.selfMu.Lock()
+		defer d.selfMu.Unlock()
+		return core.Status{Identity: d.self, JoinProblem: d.joinProblem.Load()}
 	}
 
 	// Each request asks several times, and reading BOOTTIME is a system call, which a server does not need.

@@ -46,6 +46,9 @@ type Config struct {
 	// would be copied with the disk.
 	Moved   bool     `toml:"-"`
 	Servers []string `toml:"-"`
+	// InvitationFile is the absolute path of a file with an invitation. A node with an empty data directory then joins
+	// by itself: see selfJoin.
+	InvitationFile string `toml:"invitation_file"`
 	// Init makes a node that is in no cluster create one.
 	Init bool `toml:"-"`
 	// Allow lists the kinds of VMs that may run programs on this host: process and nix.
@@ -156,6 +159,7 @@ func Set[T comparable](field *T, value T) {
 
 // ParseConfig reads the TOML of a configuration file into cfg. An unknown key is an error. Errors name the line.
 func ParseConfig(content []byte, cfg *Config) error {
+	content = bytes.TrimPrefix(content, []byte("\ufeff")) // some editors write a byte order mark
 	err := toml.NewDecoder(bytes.NewReader(content)).DisallowUnknownFields().Decode(cfg)
 
 	if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok {

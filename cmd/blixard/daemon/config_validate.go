@@ -18,8 +18,11 @@ import (
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/executor"
+	"github.com/blixard/blixard/vmm/executor/isolate"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 var nodeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
@@ -36,6 +39,18 @@ const (
 
 // Validate returns a usage error for the first invalid setting of a configuration that has its defaults.
 func (c *Config) Validate() error {
+	if err := c.validateValues(); err != nil {
+		return err
+	}
+	if c.Nix.Path != "" && nixsyntax.FindParser(c.Nix.Path, nil) == nil {
+		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, "+
+			"or remove it to use the one in PATH", c.Nix.Path)
+	}
+	return nil
+}
+
+// validateValues is the part of Validate that doesn't look at this machine.
+func (c *Config) validateValues() error {
 	if !nodeName.MatchString(c.Name) {
 		return failure.Usagef("name %q: use 1 to 63 characters a-z, 0-9 and -, with a letter or digit at both ends; --name sets it", c.Name)
 	}
@@ -57,6 +72,9 @@ func (c *Config) Validate() error {
 	}
 
 	if err := c.validateAddresses(); err != nil {
+		return err
+	}
+	if err := validateInvitationFile(c.InvitationFile); err != nil {
 		return err
 	}
 	if err := c.validateHost(); err != nil {
@@ -108,8 +126,25 @@ func validateHostPort(key, address string) error {
 	if address == "" || address == NoPort {
 		return nil
 	}
-	if _, _, err := net.SplitHostPort(address); err != nil {
+	_, port, err := net.SplitHostPort(address)
+	if err == nil {
+		_, err = net.LookupPort("tcp", port)
+	}
+	if err != nil {
 		return failure.Usagef("%s %q: %v; want HOST:PORT", key, address, err)
+	}
+	return nil
+}
+
+// validateInvitationFile checks an optional path. No error quotes the value, which may be the invitation itself.
+func validateInvitationFile(path string) error {
+	switch {
+	case path == "":
+		return nil
+	case !filepath.IsAbs(path) || mtls.HasToken(path):
+		return failure.Usagef("invitation_file: want the absolute path of a file, and not the invitation itself")
+	case hostfs.IsWithin(filepath.Clean(path), "/nix/store"):
+		return failure.Usagef("invitation_file: all users can read the Nix store; revoke that invitation, and provide another one as a secret")
 	}
 	return nil
 }
@@ -132,6 +167,10 @@ func (c *Config) validateHost() error {
 	}
 	if _, err := c.PCIDevices(); err != nil {
 		return err
+	}
+
+	if err := isolate.CheckRange(c.VMUsers); err != nil {
+		return failure.Usagef("vm_users: %v", err)
 	}
 
 	namesCgroup := c.Cgroup != "" && c.Cgroup != "none"
@@ -194,10 +233,6 @@ func validatePaths(setting string, paths []string) error {
 }
 
 func (c *NixConfig) validate() error {
-	if c.Path != "" && nixsyntax.FindParser(c.Path, nil) == nil {
-		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, "+
-			"or remove it to use the one in PATH", c.Path)
-	}
 	if _, err := c.parseTimeout(); err != nil || c.Jobs < 0 {
 		return failure.Usagef("nix.timeout %q, nix.jobs %d: want a time such as 30m, and a number above 0", c.Timeout, c.Jobs)
 	}

@@ -22,7 +22,7 @@ import (
 // openCredentials reads the node's key. A node without an identity gets a new key: with the old
 // one, a server that lost its log would return under its old id.
 func (d *daemon) openCredentials(id core.Identity, isMember bool) error {
-	dir := filepath.Join(d.cfg.DataDir, "tls")
+	dir := filepath.Join(d.cfg.DataDir, tlsDir)
 	if isMember {
 		if err := os.RemoveAll(d.joinIDFile()); err != nil {
 			return fmt.Errorf("remove the marker of the finished join: %w", err)
@@ -54,7 +54,9 @@ func (d *daemon) openCredentials(id core.Identity, isMember bool) error {
 }
 
 // joinIDFile returns a file that exists while the cluster may have admitted this node's key without the node knowing.
-func (d *daemon) joinIDFile() string { return filepath.Join(d.cfg.DataDir, "joining") }
+func (d *daemon) joinIDFile() string { return filepath.Join(d.cfg.DataDir, joinIDFileName) }
+
+const joinIDFileName = "joining"
 
 func (d *daemon) mayHaveUnfinishedJoin() bool {
 	_, err := os.Stat(d.joinIDFile())

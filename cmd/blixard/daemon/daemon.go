@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/core/loop"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/api/nixsyntax"
 	"github.com/blixard/blixard/rpc/hostapi"
@@ -44,6 +45,9 @@ type daemon struct {
 	keyring *hostkey.Keyring
 	server  *rpc.Server
 	self    core.Identity // from the configuration, without ids
+	selfMu  sync.Mutex    // lets Status read self while a join changes it, which holds lifecycleMu too
+
+	joinProblem atomic.Pointer[logv1.Error] // see core.Status
 
 	lifecycleMu sync.Mutex                  // serializes starting and stopping the node
 	disk        *bolt.Disk                  // only the live node writes to it while there is one
@@ -101,9 +105,8 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	listenerFailed := d.serveListeners(listeners)
 
 	log.Info("ready", "name", cfg.Name, "address", d.self.Address, "roles", cfg.Roles, "version", cfg.Version)
-	if d.Status().Identity.ClusterID == "" {
-		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
-	}
+	stopJoining := d.beginToJoin(ctx, systemd)
+	defer stopJoining()
 	systemd.sendState("READY=1")
 	if CanRunGuests && d.self.Server && d.live.Load() != nil {
 		go d.server.Images.RefreshKernel(ctx)
@@ -122,6 +125,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 
 	log.Error("this daemon can't continue; the VMs run until their leases expire", "error", err)
 	systemd.sendState("STOPPING=1")
+	stopJoining()
 	_ = d.close(failureGrace) // clean-up after a failure
 	return err
 }
@@ -182,7 +186,7 @@ func (d *daemon) startUp() ([]net.Listener, error) {
 	if err := d.openCredentials(id, isMember); err != nil {
 		return nil, err
 	}
-	d.store, err = artifact.Open(filepath.Join(d.cfg.DataDir, "artifacts"))
+	d.store, err = artifact.Open(filepath.Join(d.cfg.DataDir, artifactsDir))
 	if err != nil {
 		return nil, fmt.Errorf("open the store of artifacts: %w", err)
 	}

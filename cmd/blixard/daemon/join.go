@@ -24,14 +24,21 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 )
 
-// invitationFile returns the file with the hash of the invitation with which the node has joined.
-func (d *daemon) invitationFile() string { return filepath.Join(d.cfg.DataDir, "invitation") }
+// spentFileName, in the data directory, has the hash of the invitation with which the node has joined.
+const spentFileName = "invitation"
+
+func (d *daemon) spentFile() string { return filepath.Join(d.cfg.DataDir, spentFileName) }
 
 // Join makes this node a member of an existing cluster. Until a server admits the node, a failure leaves the
 // node as it was, unless the cluster is a newer generation of its own.
 func (d *daemon) Join(ctx context.Context, joining api.Joining) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
+	return d.join(ctx, joining)
+}
+
+// join is Join for a caller that holds lifecycleMu.
+func (d *daemon) join(ctx context.Context, joining api.Joining) error {
 	if d.ended {
 		return context.Canceled
 	}
@@ -68,7 +75,7 @@ func (d *daemon) hasJoinedWith(invitation *mtls.Token) bool {
 	if d.live.Load() == nil || d.Status().Removed {
 		return false
 	}
-	spent, _ := os.ReadFile(d.invitationFile()) // missing if the node has never joined
+	spent, _ := os.ReadFile(d.spentFile()) // missing if the node has never joined
 	return string(spent) == invitation.Hash()
 }
 
@@ -108,14 +115,16 @@ func (d *daemon) finishJoin(joining api.Joining, admission *logv1.AddMemberRespo
 	if err != nil {
 		return err
 	}
-	if err := durable.WriteFile(d.invitationFile(), []byte(joining.Invitation.Hash()), 0o600); err != nil {
+	if err := durable.WriteFile(d.spentFile(), []byte(joining.Invitation.Hash()), 0o600); err != nil {
 		return fmt.Errorf("record the invitation: %w", err)
 	}
 	if err := CancelShutdown(d.cfg, io.Discard); err != nil {
 		return err
 	}
 
+	d.selfMu.Lock()
 	d.self.Name = admission.Name
+	d.selfMu.Unlock()
 	return d.enterCluster(batch)
 }
 
@@ -136,11 +145,12 @@ func (d *daemon) enrol(ctx context.Context, target *logv1.CheckAdmissionResponse
 	if problem := d.endEarlierInstances(d.Status().Identity); problem != nil {
 		return nil, failedPrecondition(problem.What+": "+problem.Why, problem.Next)
 	}
-	return d.requestAdmission(ctx, joining.Invitation)
+	return d.requestAdmission(ctx, joining)
 }
 
 // requestAdmission spends an invitation. The same key can repeat that.
-func (d *daemon) requestAdmission(ctx context.Context, invitation *mtls.Token) (*logv1.AddMemberResponse, error) {
+func (d *daemon) requestAdmission(ctx context.Context, joining api.Joining) (*logv1.AddMemberResponse, error) {
+	invitation := joining.Invitation
 	routes, err := d.machineRanges()
 	if err != nil {
 		return nil, err
@@ -154,7 +164,7 @@ func (d *daemon) requestAdmission(ctx context.Context, invitation *mtls.Token) (
 	defer servers.Close()
 	admission, err := memberService(servers).AddMember(ctx, &logv1.AddMemberRequest{
 		Name:              d.cfg.Name,
-		AnyName:           d.cfg.AnyName,
+		AnyName:           d.cfg.AnyName && !joining.NeedsOwnName,
 		Address:           d.self.Address,
 		Server:            d.self.Server,
 		Host:              d.self.Host,

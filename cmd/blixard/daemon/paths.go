@@ -25,6 +25,10 @@ const (
 	ConfigName = "blixard.toml"
 	// DatabaseFile is the name of the node's database in the data directory.
 	DatabaseFile = "blixard.db"
+
+	// The directories of the node's key and of its images, in the data directory.
+	tlsDir       = "tls"
+	artifactsDir = "artifacts"
 )
 
 // ConfigDir returns the directory with the settings of this user's node. The path is %E/blixard in the systemd units.
@@ -59,6 +63,19 @@ func ReadConfig(path string, cfg *Config) error {
 		return failure.Usagef("configuration: %s: %v", path, err)
 	}
 	return nil
+}
+
+// CheckConfig returns the first mistake in a configuration file. The result doesn't depend on the files or users of this
+// machine, so that a build can check the file of another one.
+func CheckConfig(path string) error {
+	cfg := &Config{Name: "any", DataDir: SystemDataDir, RunDir: "/run/blixard"}
+	if err := ReadConfig(path, cfg); err != nil {
+		return err
+	}
+	if err := cfg.Defaults(); err != nil {
+		return err
+	}
+	return cfg.validateValues()
 }
 
 // DefaultDataDir returns the default of Config.DataDir.

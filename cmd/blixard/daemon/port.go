@@ -165,7 +165,7 @@ func (d *daemon) openPort(advertise, server string) error {
 		return fmt.Errorf("record the node's address: %w", err)
 	}
 
-	d.self.Address = advertise
+	d.setAddress(advertise)
 	d.log.Info("opened a port for other machines", "address", advertise)
 	d.servePort(port)
 	return nil
@@ -185,7 +185,13 @@ func (d *daemon) closePort() {
 		d.port.Close()
 	}
 	d.port = nil
-	d.self.Address = ""
+	d.setAddress("")
+}
+
+func (d *daemon) setAddress(address string) {
+	d.selfMu.Lock()
+	defer d.selfMu.Unlock()
+	d.self.Address = address
 }
 
 // canMovePort reports whether commands choose the node's port, and no other node depends on it.
@@ -244,7 +250,7 @@ func (d *daemon) reopenPort() (net.Listener, error) {
 		return nil, fmt.Errorf("read the node's address: %w", err)
 	}
 
-	d.self.Address = currentAddress(string(content))
+	d.setAddress(currentAddress(string(content)))
 	if _, _, err := net.SplitHostPort(d.self.Address); err != nil {
 		return nil, &failure.Failure{
 			Code: failure.ExitError,

@@ -24,6 +24,11 @@ func (m *Machine) start(ctx context.Context, demand cmdclient.Demand) error {
 	stoppedVMs := m.readState().VMs
 	isFirstStart := !m.Exists() && !exists(m.databaseFile())
 
+	// A machine that is meant to join a cluster must not get one of its own, only because 'blixard run' has started its node.
+	if m.Config.InvitationFile != "" {
+		demand.NoInit = true
+	}
+
 	if !m.IsRunning() {
 		if err := m.startWithSettings(ctx, demand); err != nil {
 			if isFirstStart && m.Service.isUsable() { // a service that has never worked must not keep restarting

@@ -26,6 +26,7 @@ let
       anything = "anything";
       bool = "boolean";
       deferredModule = "module";
+      externalPath = "absolute path outside of the Nix store";
       lines = "string";
       package = "package";
       path = "path";

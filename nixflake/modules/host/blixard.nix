@@ -7,7 +7,16 @@ let
   inherit (lib) mkOption mkEnableOption types literalExpression;
   cfg = config.services.blixard;
   toml = pkgs.formats.toml { };
-  configFile = toml.generate "blixard.toml" (lib.filterAttrs (_: value: value != null) cfg.settings);
+  uncheckedFile = toml.generate "unchecked-blixard.toml" (lib.filterAttrs (_: value: value != null) cfg.settings);
+  # The daemon's own parser checks the names and values, so this module needs no list of them.
+  configFile = pkgs.runCommandLocal "blixard.toml" { } ''
+    if ! ${emulator} ${cfg.package}/bin/blixard node check-config ${uncheckedFile}; then
+      echo "Correct services.blixard.settings." >&2
+      exit 1
+    fi
+    cp ${uncheckedFile} "$out"
+  '';
+  emulator = with pkgs.stdenv; lib.optionalString (!buildPlatform.canExecute hostPlatform) (hostPlatform.emulator pkgs.buildPackages);
   port = if cfg.settings.listen == null then 7946 else lib.toInt (lib.last (lib.splitString ":" cfg.settings.listen));
 
   allowed = lib.partition (path: lib.hasPrefix "/dev/" "${path}/") cfg.settings.allow_paths;
@@ -59,6 +68,15 @@ in
             default = null;
             description = "Where to listen. Null: nowhere, until `blixard cluster init` or `join` opens port 7946. The port always uses TLS.";
           };
+          invitation_file = mkOption {
+            type = types.nullOr types.externalPath; # refuses ./invitation, which Nix would copy into its store
+            default = null;
+            example = literalExpression "config.sops.secrets.blixard-invitation.path";
+            description = ''
+              A file with an invitation from `blixard node invite NAME...`, as sops-nix or agenix provide it.
+              A host with an empty data directory then joins that cluster by itself. A member never reads the file.
+            '';
+          };
           allow = mkOption {
             type = types.listOf (types.enum [ "process" "nix" ]);
             default = [ "nix" ];
@@ -99,7 +117,7 @@ in
           advertise = "alpha.example.org:7946";
         }
       '';
-      description = "The content of the node's configuration file, `blixard.toml`.";
+      description = "The content of the node's configuration file, `blixard.toml`. An unknown name or a wrong value fails the build of the system.";
     };
 
     openFirewall = mkOption {

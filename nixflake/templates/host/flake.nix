@@ -22,6 +22,8 @@
             enable = true;
             # For 'blixard cluster init' and 'blixard cluster join'.
             openFirewall = true;
+            # With the token of 'blixard node invite NAME...' in this file, a new host joins by itself.
+            # settings.invitation_file = "/run/secrets/blixard-invitation";
           };
         }
       ];

@@ -108,6 +108,16 @@ func parseUsers(text string) (*Users, error) {
 	return usersOfAccount(text, account)
 }
 
+// CheckRange returns an error if text has the form FIRST-LAST, and is not a usable range. It looks up no name.
+func CheckRange(text string) error {
+	match := userRange.FindStringSubmatch(text)
+	if match == nil {
+		return nil
+	}
+	_, err := usersOfRange(text, match[1], match[2])
+	return err
+}
+
 // usersOfRange returns the users from firstText to lastText. text is the whole range.
 func usersOfRange(text, firstText, lastText string) (*Users, error) {
 	const maxID = 1<<32 - 3 // the two highest ids are reserved

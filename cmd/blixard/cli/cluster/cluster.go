@@ -72,7 +72,7 @@ func RequireQuorum(cluster *blixardv1.Cluster) error {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "this node is not in a cluster",
-			Next: "run 'blixard cluster init', or 'blixard cluster join TOKEN'",
+			Next: "follow the steps in 'blixard cluster status'",
 		}
 	}
 	if !cluster.GetStatus().GetQuorum() {

@@ -1,0 +1,104 @@
+package daemon
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+func writeTempFile(t *testing.T, content string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+var testInvitation = (&mtls.Token{Addresses: []string{"n1:7946"}, CA: "ca", Secret: "secret"}).String()
+
+func TestInvitationIsReadAsPeopleSaveIt(t *testing.T) {
+	for name, content := range map[string]string{
+		"no newline":       testInvitation,
+		"a newline":        testInvitation + "\n",
+		"CRLF and BOM":     "\ufeff" + testInvitation + "\r\n",
+		"the whole output": "The token is valid until tomorrow.\nblixard cluster join " + testInvitation + "\n",
+	} {
+		if token, err := readInvitation(writeTempFile(t, content)); err != nil || token.String() != testInvitation {
+			t.Errorf("%s: %v, %v", name, token, err)
+		}
+	}
+}
+
+func TestUnusableInvitationFileIsNotQuoted(t *testing.T) {
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, path := range map[string]string{
+		"missing":        filepath.Join(t.TempDir(), "missing"),
+		"a directory":    t.TempDir(),
+		"a named pipe":   pipe,
+		"empty":          writeTempFile(t, ""),
+		"cut off":        writeTempFile(t, testInvitation[:30]),
+		"another secret": writeTempFile(t, "hunter2"),
+	} {
+		_, err := readInvitation(path)
+		if err == nil || strings.Contains(err.Error(), testInvitation[:10]) || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestDataDirIsEmptyOnlyWithoutRemainsOfANode(t *testing.T) {
+	for _, c := range []struct {
+		name, files string
+		isEmpty     bool
+	}{
+		{"after a first start", "blixard.db blixard.db.wal tls artifacts cache run-dir local.json lost+found", true},
+		{"after a crash in a join", "blixard.db tls address joining invitation", true},
+		{"after the loss of the database", "tls invitation", false},
+		{"with disks", "host", false},
+		{"with disks, after a failed join", "host joining", false},
+		{"with the keys of an earlier cluster", "secrets.key.0123", false},
+	} {
+		dir := t.TempDir()
+		for file := range strings.FieldsSeq(c.files) {
+			if err := os.WriteFile(filepath.Join(dir, file), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		d := &daemon{cfg: &Config{DataDir: dir, CacheDir: filepath.Join(dir, "cache")}}
+		if err := d.checkDataDirEmpty(); (err == nil) != c.isEmpty {
+			t.Errorf("%s: %v", c.name, err)
+		}
+	}
+}
+
+func TestCheckConfig(t *testing.T) {
+	for _, c := range []struct{ name, content, wantError string }{
+		{"programs and users of another machine", "vm_users = 'nobody-here'\n[nix]\npath = '/missing/bin/nix'", ""},
+		{"a BOM and CRLF", "\ufeffname = 'n1'\r\ninvitation_file = '/run/secrets/missing'\r\n", ""},
+		{"a misspelt name", "advertize = 'n1:7946'", "unknown key advertize"},
+		{"a misspelt name in a section", "[nix]\njob = 2", "unknown key nix.job"},
+		{"a wrong type", "guest_nice = 'five'", "line 1"},
+		{"a wrong value", "kvm = 'maybe'", "want auto, yes or no"},
+		{"a wrong port", "listen = '10.0.0.1:79460'", "invalid port"},
+		{"a wrong range", "vm_users = '9-1'", "not a range"},
+		{"the invitation in place of its file", "invitation_file = '" + testInvitation + "'", "not the invitation itself"},
+		{"an invitation in the Nix store", "invitation_file = '/nix/store/abc-invitation'", "Nix store"},
+	} {
+		err := CheckConfig(writeTempFile(t, c.content))
+		switch {
+		case (err == nil) != (c.wantError == ""):
+			t.Errorf("%s: %v", c.name, err)
+		case err != nil && (!strings.Contains(err.Error(), c.wantError) || mtls.HasToken(err.Error())):
+			t.Errorf("%s: %v, want %q without the invitation", c.name, err, c.wantError)
+		}
+	}
+}

@@ -22,17 +22,26 @@ type machine struct {
 	timeout time.Duration
 }
 
+// loginOn returns root's login on machine n, which may be off.
+func loginOn(t *testing.T, n int) machine {
+	return machine{t: t, number: strconv.Itoa(n), login: "root", timeout: commandTimeout}
+}
+
 // bootMachine returns root's login on machine n, which it boots unless it runs.
 func bootMachine(t *testing.T, n int) machine {
-	m := machine{t: t, number: strconv.Itoa(n), login: "root", timeout: commandTimeout}
+	m := loginOn(t, n)
 	m.control("up")
 	t.Cleanup(func() {
 		if t.Failed() {
-			journal, _ := m.try("journalctl --no-pager --no-hostname -n 30 -t blixard")
-			t.Logf("the journal of machine %d:\n%s", n, journal)
+			m.logJournal()
 		}
 	})
 	return m
+}
+
+func (m machine) logJournal() {
+	journal, _ := m.try("journalctl --no-pager --no-hostname -n 30 -t blixard")
+	m.t.Logf("the journal of machine %s:\n%s", m.number, journal)
 }
 
 // asUser returns the login of alice, a normal user who may use KVM.

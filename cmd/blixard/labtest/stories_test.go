@@ -44,4 +44,7 @@ func TestMachines(t *testing.T) {
 	} {
 		t.Run(story.name, func(t *testing.T) { story.run(bootMachine(t, 1)) })
 	}
+
+	// This story has machines of its own.
+	t.Run("unattended-join", testUnattendedJoin)
 }

@@ -139,6 +139,9 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 	if err != nil {
 		return err
 	}
+	if err := e.checkAutostarted(summary, flake, entries); err != nil {
+		return err
+	}
 	names := slices.Sorted(maps.Keys(entries))
 
 	isGuest := map[string]bool{}
@@ -211,11 +214,6 @@ func (e *evaluation) findAll(ctx context.Context, result *Result) error {
 		}
 	}
 
-	for _, name := range entries[e.request.GetSelection().GetHost()].Autostarted {
-		if !e.selects(name) { // it need not have a system in this flake
-			summary.Skipped = append(summary.Skipped, name)
-		}
-	}
 	summary.Skipped = append(summary.Skipped, e.presumedVMs(result.VMs, unread)...)
 	summary.Skipped = slices.Compact(slices.Sorted(slices.Values(summary.Skipped)))
 
@@ -242,9 +240,6 @@ func (e *evaluation) narrowTo(ctx context.Context, flake index, host string) (in
 	if len(found.Hosted)+len(found.Autostarted) == 0 {
 		return index{}, &Error{What: "nixosConfigurations." + host + " has no microvm.vms, and no names in microvm.autostart", Next: next}
 	}
-	if err := e.checkAutostarted(ctx, flake, host, found.Autostarted); err != nil {
-		return index{}, err
-	}
 
 	isUnlisted := func(name string) bool { return !found.lists(name) }
 	flake.Declared = slices.DeleteFunc(flake.Declared, isUnlisted)
@@ -252,28 +247,26 @@ func (e *evaluation) narrowTo(ctx context.Context, flake index, host string) (in
 	return flake, nil
 }
 
-// checkAutostarted refuses a selected name of a host's microvm.autostart for which the flake has no system. The command
-// `microvm -c` can install a VM from any flake.
-func (e *evaluation) checkAutostarted(ctx context.Context, flake index, host string, names []string) error {
-	_, err := each(ctx, names, func(ctx context.Context, name string) (struct{}, error) {
-		if !e.selects(name) || slices.Contains(flake.Declared, name) {
-			return struct{}{}, nil
+// checkAutostarted refuses a name in microvm.autostart of the selected host for which the flake has no system, unless the
+// name is skipped. The command `microvm -c` can install a VM from any flake.
+func (e *evaluation) checkAutostarted(summary *blixardv1.FlakeSummary, flake index, entries map[string]topLevel) error {
+	host := e.request.GetSelection().GetHost()
+	for _, name := range entries[host].Autostarted {
+		if !e.selects(name) {
+			summary.Skipped = append(summary.Skipped, name)
+			continue
 		}
 
-		// The search uses the cached result, and handles a failure.
-		if slices.Contains(flake.Configurations, name) {
-			found, err := e.describeTopLevel(ctx, name)
-			if err != nil || found.IsGuest {
-				return struct{}{}, nil
+		entry := entries[name]
+		if !entry.IsGuest && entry.broken == nil && !slices.Contains(flake.Declared, name) {
+			return &Error{
+				What: fmt.Sprintf("microvm.autostart of %s names %s, and the flake has no such VM in nixosConfigurations", host, name),
+				Next: fmt.Sprintf("add --skip %s, and deploy that VM from the flake that the file %s on the host names",
+					advice.Word(name), advice.Word("/var/lib/microvms/"+name+"/flake")),
 			}
 		}
-		return struct{}{}, &Error{
-			What: fmt.Sprintf("microvm.autostart of %s names %s, and the flake has no such VM in nixosConfigurations", host, name),
-			Next: fmt.Sprintf("add --skip %s, and deploy that VM from the flake that the file %s on the host names",
-				advice.Word(name), advice.Word("/var/lib/microvms/"+name+"/flake")),
-		}
-	})
-	return err
+	}
+	return nil
 }
 
 // prefersHosted reports whether the microvm.vms of a host define a VM, although the top level of the flake has one with

@@ -18,7 +18,7 @@ let
   # Older versions of microvm.nix export their module as a function, so its definitions carry the name of the user's file.
   # All of its services are one definition, which is the only one with both the template's command and the helper for taps.
   isOwn = { file, value, ... }:
-    any (directory: substring 0 (stringLength directory) (toString file) == directory) ownDirectories
+    any (directory: substring 0 (stringLength directory) "${toString file}/" == directory) ownDirectories
     || (value ? "microvm-tap-interfaces@" && value ? "microvm@".serviceConfig.ExecStart);
   definitionsOf = kind: filter (definition: ! isOwn definition) options.systemd.${kind}.definitionsWithLocations or [ ];
 

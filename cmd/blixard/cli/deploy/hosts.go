@@ -7,8 +7,16 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
-// readHosts evaluates the NixOS hosts of those services whose plan needs them. existing has a VM of each deployed service.
-func (d *deployment) readHosts(existing map[string]*blixardv1.VM) error {
+// readHosts evaluates the NixOS hosts of those services whose plan needs them.
+func (d *deployment) readHosts() error {
+	if len(d.src.flakes) == 0 {
+		return nil
+	}
+	existing, err := flakeServices(d.cli, d.src.project.Name)
+	if err != nil {
+		return err
+	}
+
 	pending := slices.DeleteFunc(slices.Clone(d.src.project.Services), func(service *rollout.Service) bool {
 		return d.src.flakes[service.Name] == nil || !service.NeedsHosts(existing[service.Name], d.options)
 	})
@@ -22,9 +30,7 @@ func (d *deployment) readHosts(existing map[string]*blixardv1.VM) error {
 
 		selection := &blixardv1.VMSelection{Host: d.flakeHost(), Deployed: map[string]string{}}
 		for name, vm := range existing {
-			if attribute := vm.Spec.GetFlake().GetAttribute(); attribute != "" {
-				selection.Deployed[name] = attribute
-			}
+			selection.Deployed[name] = vm.Spec.GetFlake().GetAttribute()
 		}
 		if err := flake.ReadHosts(d.cli, services, selection); err != nil {
 			return err

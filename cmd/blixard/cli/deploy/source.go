@@ -280,7 +280,7 @@ func (d *deployment) resolve() error {
 
 	src.project.Skipped = d.skippedServices(src, names, existing)
 	d.up.applyTo(src.project)
-	return d.readHosts(existing)
+	return d.readHosts()
 }
 
 // checkReservedNames keeps a source from posing as the ingress, which the hosts let into each network with a domain,

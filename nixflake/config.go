@@ -32,7 +32,7 @@ type Config struct {
 	PCIDevices        []string `json:"pci_devices"`
 	Ports             []port   `json:"ports"`
 	SharesStore       bool     `json:"shares_store"`
-	WithoutPreStart   bool     `json:"without_pre_start"` // for the FlakeVM; the cluster doesn't store it
+	PreStart          string   `json:"pre_start"` // for the FlakeVM; the cluster doesn't store it
 
 	// These are also only for the FlakeVM.
 	GuestInterfaces []*blixardv1.GuestInterface `json:"guest_interfaces"`

@@ -160,6 +160,11 @@ func (tx *tx) revertToSavedVM(restored *logv1.RestoredVM, saved *logv1.Generatio
 		return refusal
 	}
 
+	// orphanAddedDisks would give up such a disk, and the guest would lose each later write at its next boot.
+	if image := tx.diskThatBecomesScratch(old, saved.Spec); image != "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RestoreMakesScratch, old.Name, image)
+	}
+
 	// Without this check, the next spec would be refused, with a reason that does not name the restore.
 	for _, disk := range restored.Disks {
 		staged := tx.VolumeByUID(disk.StagedUid)

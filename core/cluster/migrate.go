@@ -246,6 +246,9 @@ func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
 		return text.ChangesKernel.With(), text.WaitOr.With(offlineAdvice)
 	}
 
+	if scratch := vm.Spec.ScratchVolumes; len(scratch) > 0 && kind.SendsOnlyMemory() {
+		return text.DiskNeedsCopies.With(kind.Name, scratch[0]), offlineAdvice
+	}
 	for _, hold := range vm.Volumes {
 		if hold.Leaving {
 			continue // see whyVolumesStay

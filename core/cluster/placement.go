@@ -28,7 +28,7 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Requirements {
 			MilliCPU:  uint64(bootspec.ReservedVCPUs(spec)) * milliPerVCPU,
 			MemoryMiB: bootspec.ReservedMiB(spec),
 			GrowthMiB: bootspec.GrowthMiB(spec),
-			DiskMiB:   readOnlyDiskMiB(spec),
+			DiskMiB:   placementDiskMiB(spec),
 		},
 		Require:      spec.GetRequire(),
 		CPUModel:     spec.GetCpuModel(),
@@ -47,15 +47,15 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Requirements {
 	return need
 }
 
-// readOnlyDiskMiB returns the disk space that a spec needs besides its volumes. A writable disk is a volume.
+// placementDiskMiB returns the disk space that a spec needs besides its volumes: its read-only disks and its scratch volumes.
 // The modules count as little as their kernel: all VMs of a host share them, and a start may replace them.
-func readOnlyDiskMiB(spec *blixardv1.VMSpec) (mib uint64) {
+func placementDiskMiB(spec *blixardv1.VMSpec) (mib uint64) {
 	for _, disk := range spec.GetBoot().GetDisks() {
 		if disk.GetReadOnly() && !bootspec.IsModulesDisk(spec.GetBoot(), disk) {
 			mib += disk.SizeMiB()
 		}
 	}
-	return mib
+	return mib + bootspec.ScratchMiB(spec)
 }
 
 // addSpecNetworkNeeds adds the ports and networks of a spec to need.
@@ -133,7 +133,7 @@ func (s *State) instanceNeed(vm *logv1.VM) schedule.Requirements {
 
 // instanceDiskMiB returns only the disk space of instanceNeed.
 func (s *State) instanceDiskMiB(vm *logv1.VM) uint64 {
-	return max(readOnlyDiskMiB(vm.Spec), readOnlyDiskMiB(s.fallbackGeneration(vm).GetSpec()))
+	return max(placementDiskMiB(vm.Spec), placementDiskMiB(s.fallbackGeneration(vm).GetSpec()))
 }
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled

@@ -39,6 +39,7 @@ open      Interface.address Interface.mac PortForward.address TCPProbe.host HTTP
 # These mean something only within the resource that the command names.
 open      DeleteVMOp.uid UpdateVMOp.uid DeleteVolumeOp.uid UpdateVMOp.fields UpdateVMOp.detach_paths PowerOp.new_disks CreateSnapshotOp.name
 open      CreateVMOp.stopped_containers UpdateVMOp.stopped_containers VMSpec.backup VMSpec.backup_exclude VolumeSpec.backup SetVolumeBackupOp.backup
+open      VMSpec.scratch_volumes
 open      Container.network_of Container.pid_of Container.ipc_of Container.volumes_from Container.labels Container.annotations
 open      Container.program BootImage.program BootImage.cmdline Disk.name MountedFiles.mount_point HTTPProbe.path CommandProbe.argv
 open      ContainerImage.entrypoint ContainerImage.args ContainerImage.env ContainerImage.working_dir ContainerImage.user

@@ -109,7 +109,7 @@ func (s *State) mayHaveData(vm *logv1.VM, earlier store) bool {
 	}
 
 	volume := s.ownVolume(vm, earlier.name)
-	if volume == nil { // the image is in the directory, or was deleted
+	if volume == nil { // the image is in the directory, was deleted, or is a scratch volume
 		return bootspec.HasDirectory(vm.Spec)
 	}
 	return volume.GetPending() == nil && !volume.Ephemeral && !volume.IsDeleting()

@@ -35,7 +35,7 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	if node.MaxClusterVersion < blockingClusterVersion {
 		return refuseField("take_over.node", text.TakeOverOnOldHost, node.Name)
 	}
-	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)); refusal != nil {
+	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)+bootspec.ScratchMiB(vm.Spec)); refusal != nil {
 		return refusal
 	}
 

@@ -111,6 +111,9 @@ func (s *State) adviseOnTie(vm *logv1.VM, tie *blixardv1.HostTie, ties []*blixar
 		return text.AllowReplace.With(vm.Name)
 	}
 
+	if image := vmspec.DiskReplacedByPreStart(vm.Spec); image != "" {
+		return text.DeclareScratchFirst.With(image)
+	}
 	switch {
 	case s.hostCount < 2:
 		return text.AddHostForCopies.With()

@@ -376,6 +376,9 @@ func (s *State) checkSpecSuitsVM(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Re
 	if resp := s.checkEarlierDisks(vm, spec); resp != nil {
 		return resp
 	}
+	if resp := s.checkScratchIsNew(vm, spec); resp != nil {
+		return resp
+	}
 	if resp := s.checkNoImageIsHidden(vm, spec); resp != nil {
 		return resp
 	}
@@ -791,6 +794,9 @@ func (s *State) fallbackAmong(vm *logv1.VM, history []*logv1.Generation) *logv1.
 
 		// Other paths don't keep the VM on their host, so a start might create them empty.
 		if !containsPaths(tracked, vmspec.DataPaths(earlier.Spec, earlier.Runner)) {
+			continue
+		}
+		if s.checkScratchIsNew(vm, earlier.Spec) != nil {
 			continue
 		}
 		if s.checkNoImageIsHidden(vm, earlier.Spec) == nil && s.mayFallBackTo(vm, earlier) {

@@ -35,6 +35,11 @@ func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	case s.GetFlake() != nil && len(disks) == 0:
 		return text.Invalid(field, text.CopiesNeedVolume)
 	}
+
+	// With copies, an image is a mount point, which can't be deleted, renamed or truncated.
+	if image := DiskReplacedByPreStart(s); image != "" {
+		return text.Invalid(field, text.CopiesOfReplacedImage, image)
+	}
 	return nil
 }
 
@@ -68,7 +73,7 @@ func whyNoNixSnapshot(spec *blixardv1.VMSpec) string {
 
 // MayKeepInDirectory reports whether the runner of a flake may look for an image in its directory volume.
 func MayKeepInDirectory(spec *blixardv1.VMSpec, image string) bool {
-	if spec.GetFlake() == nil || bootspec.HasOwnDisk(spec, image) {
+	if spec.GetFlake() == nil || bootspec.HasOwnDisk(spec, image) || bootspec.IsScratch(spec, image) {
 		return false
 	}
 	config := spec.GetFlake().Config

@@ -26,7 +26,7 @@ func WhyNoSnapshot(spec *blixardv1.VMSpec) string {
 // SnapshotMiB returns the maximum size of a snapshot of a VM with spec, without its named volumes.
 func SnapshotMiB(spec *blixardv1.VMSpec) uint64 {
 	const state = 16 // MiB of device state
-	size := spec.MemoryMiB() + state
+	size := spec.MemoryMiB() + state + bootspec.ScratchMiB(spec)
 	for _, d := range OwnDisks(spec) {
 		size += d.SizeMiB
 	}

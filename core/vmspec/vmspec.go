@@ -91,7 +91,7 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	return runChecks(spec,
 		checkEnums, checkVCPUs, checkMemory, checkCopies, CheckInterfaces,
 		checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkSecrets,
-		checkHypervisor, checkSource, checkSlots, checkProgramDisks,
+		checkHypervisor, checkSource, checkScratchVolumes, checkSlots, checkProgramDisks,
 		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService, checkDomains, checkDependencies)
 }
 

@@ -14,7 +14,7 @@ import (
 const maxVersions = 64
 
 // cacheFormat must grow when a stored answer gets another form or meaning. A change of the modules needs no new one.
-const cacheFormat = 1
+const cacheFormat = 2
 
 // cache is a directory with the answers about one version of a flake. The empty string stores nothing.
 // Any entry may be missing or damaged, which only causes an evaluation. So writes are not synced, and their errors are dropped.

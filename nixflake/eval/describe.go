@@ -137,7 +137,10 @@ func (d *describedVM) record(name, key string, flake *blixardv1.Flake) (*blixard
 	if err != nil {
 		return nil, &Error{What: fmt.Sprintf("the VM %s: %v", name, err), Next: "correct the flake, or leave the VM out of a deploy with --skip " + advice.Word(name)}
 	}
-	vm.WithoutPreStart = d.Config != nil && d.Config.WithoutPreStart
+	if d.Config != nil {
+		vm.WithoutPreStart = strings.TrimSpace(d.Config.PreStart) == ""
+		vm.ReplacedImages = d.Config.ReplacedImages()
+	}
 	vm.NeedsHugePages = d.NeedsHugePages
 	for _, tap := range d.Taps {
 		isMoved := func(moved *blixardv1.MovedTap) bool { return moved.Tap == tap.ID }

@@ -21,7 +21,7 @@ var (
 	// specOptions are fields of VMSpec, and vmOptions fields of FlakeVM.
 	specOptions = []string{
 		"backup", "backupExclude", "backupSystem", "copies", "cpuModel", "domains", "health", "interfaces", "onHostLoss", "onLeaseEnd",
-		"prebuild", "priority", "require", "restartPolicy", "secrets",
+		"prebuild", "priority", "require", "restartPolicy", "scratchVolumes", "secrets",
 	}
 	vmOptions = []string{dependsOn, "failureAction", "replicas"}
 

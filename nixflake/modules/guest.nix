@@ -65,6 +65,9 @@ let
     else [ "its configuration has no extendModules, so a share can't become a volume, and no interface can change: use nixpkgs.lib.nixosSystem" ];
   unlessRefused = value: if reasons == [ ] then value else throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}";
 
+  # The value of the option also has Blixard's lines, which its definitions lack.
+  preStart = concatStringsSep "\n" configuration.options.microvm.preStart.definitions or [ microvm.preStart or "" ];
+
   failsOwnAssertion = any
     ({ file, value, ... }: elem file (map toString additions) && any (entry: ! entry.assertion) value)
     extended.options.assertions.definitionsWithLocations or [ ];
@@ -75,9 +78,7 @@ in
     activation = import ./activation.nix extended;
     guest_interfaces = map (i: { inherit (i) type; id = i.id or ""; mac = i.mac or ""; }) original.microvm.interfaces or [ ];
     static_addresses = if original.microvm.interfaces or [ ] == [ ] then [ ] else import ./addresses.nix original;
-    # The value of the option also has Blixard's lines, which its definitions lack.
-    without_pre_start = builtins.all (text: builtins.match "[[:space:]]*" text != null)
-      configuration.options.microvm.preStart.definitions or [ microvm.preStart or "" ];
+    pre_start = builtins.unsafeDiscardStringContext preStart;
   });
   # Blixard rejects the guest on purpose, so a failure of the other two is not a fault of its modules.
   isRefused = reasons != [ ] || failsOwnAssertion;

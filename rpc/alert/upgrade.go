@@ -20,6 +20,7 @@ var waitingRepairs = []struct {
 	{vmspec.OneOffClusterVersion, "a command of 'run' or 'compose run' is still repeated after a reboot or a failover"},
 	{network.PublicSourcesClusterVersion, "a client from the internet still gets a private address when one host passes it on to another"},
 	{vmspec.ShareBackupClusterVersion, "backups still turn the hard links in a VM's own directory into separate files"},
+	{vmspec.ScratchClusterVersion, "copies are still accepted for a NixOS VM that can't start with them, because its preStart deletes an image"},
 }
 
 // ofUpgrade returns an alert if all members support a higher cluster version, for which repairs wait.

@@ -22,7 +22,7 @@ type rule func(holder proto.Message, key, value string) string
 // user passes to a program or to Nix, nor what quotes their output, nor a hash of it.
 var listedFields = listFields(map[string]string{
 	// Specs.
-	"VMSpec":         "cpu_model kernel_version require service domains backup backup_exclude",
+	"VMSpec":         "cpu_model kernel_version require service domains backup backup_exclude scratch_volumes",
 	"Container":      "name service domains network_of pid_of ipc_of volumes_from",
 	"Dependency":     "name",
 	"SecretMount":    "secret path variable mode",

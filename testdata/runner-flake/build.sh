@@ -64,6 +64,10 @@ END
     } >create
     sed -i '/^set -eu$/r create' "$out/bin/microvm-run"
 done
+if [ -n "${preStart:-}" ]; then # which precedes the creation of the volumes
+    printf '%s\n' "$preStart" >pre-start
+    sed -i '/^set -eu$/r pre-start' "$out/bin/microvm-run"
+fi
 # As the real one, this supervisor hides the output of its programs, and outlives them.
 if [ -e "$out/share/supervisord.conf" ]; then
     printf '#!/bin/sh\nfor server in %s/libexec/virtiofsd-*; do "$server" >/dev/null 2>&1 & done\nexec sleep 1000000\n' "$out" >"$out/libexec/supervisord"

@@ -31,6 +31,7 @@
             inherit boot lines;
             packages = map package packages;
             settings = builtins.toJSON microvm;
+            preStart = microvm.preStart or "";
             volumes = map (v: "${v.image}:${toString v.size}:${v.fsType}") (filter (v: v ? fsType && v.autoCreate or true) microvm.volumes or [ ]);
             mounted = map (v: "${v.image}:${v.mountPoint}") (filter (v: v.mountPoint or null != null) microvm.volumes or [ ]);
             shares = map (s: "${s.tag}:${s.proto or "9p"}:${s.source}:${s.mountPoint or ""}") (filter (s: s ? tag) microvm.shares or [ ]);

@@ -29,8 +29,13 @@ type OwnDisk struct {
 func (d OwnDisk) IsDirectory() bool { return d.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY }
 
 // OwnDisks returns the own disks of a spec in its order, with the directory last. An image with an absolute path
-// belongs to the host, like a share.
-func OwnDisks(spec *blixardv1.VMSpec) (disks []OwnDisk) {
+// belongs to the host, like a share, and a scratch volume belongs to one instance.
+func OwnDisks(spec *blixardv1.VMSpec) []OwnDisk {
+	return slices.DeleteFunc(writableDisks(spec), func(disk OwnDisk) bool { return IsScratch(spec, disk.Name) })
+}
+
+// writableDisks returns the own disks and the scratch volumes of a spec.
+func writableDisks(spec *blixardv1.VMSpec) (disks []OwnDisk) {
 	if spec.GetProcess() != nil {
 		return []OwnDisk{directoryDisk(0)}
 	}

@@ -71,7 +71,7 @@ func (v *vm) checkHasOnlyVolumes(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if len(drives) > len(v.rec.Links) {
+	if len(drives) > len(v.rec.Links)+len(v.rec.Scratch) {
 		return fmt.Errorf("a snapshot can't contain all of the drives %s: list each one as a volume", strings.Join(drives, ", "))
 	}
 	return nil

@@ -53,6 +53,8 @@ type record struct {
 	Paths []runnerPath `json:"paths,omitempty"`
 	// Links has the images that may be linked into the working directory.
 	Links storage.Links `json:"links,omitempty"`
+	// Scratch has the names of the scratch volumes that may exist in the working directory: see scratch.go.
+	Scratch []string `json:"scratch,omitempty"`
 	// SourceDigests maps the name of each read-only disk to the digest of its source.
 	SourceDigests map[string]string `json:"sourceDigests,omitempty"`
 	// Name is the VM's name.

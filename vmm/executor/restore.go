@@ -125,6 +125,9 @@ func (v *vm) loadSnapshot(ctx context.Context, saver driver.Saver, uid string) e
 	if err := errors.Join(loadErr, imageErr); err != nil {
 		return err
 	}
+	if err := v.loadScratchVolumes(ctx, v.h.snapshots.Dir(uid)); err != nil {
+		return markIfSuperseded(ctx, err)
+	}
 
 	if ctx.Err() != nil {
 		return vmm.ErrSuperseded

@@ -101,6 +101,9 @@ func (v *vm) saveGuest(ctx context.Context, memoryMiB uint64, tmp string, manife
 	for _, open := range v.rec.Volumes {
 		neededBytes += hostfs.Usage(vfs.OS, v.h.volumes.DiskPath(open.Volume))
 	}
+	for _, image := range v.scratchToSave(manifest) {
+		neededBytes += hostfs.Usage(vfs.OS, v.scratchPath(image))
+	}
 	v.h.orphans.MakeRoom(neededBytes)
 	if err := storage.CheckFreeSpace(vfs.OS, tmp, neededBytes); err != nil {
 		return err
@@ -159,6 +162,9 @@ func (v *vm) savePausedGuest(ctx context.Context, tmp string, manifest *storage.
 		}
 	}
 	if err := v.h.volumes.SaveDisks(ctx, tmp, v.rec.Volumes); err != nil {
+		return err
+	}
+	if err := v.saveScratchVolumes(ctx, tmp, manifest); err != nil {
 		return err
 	}
 	return v.checkOpenSizes()

@@ -123,6 +123,7 @@ func (v *vm) splitIntoVolumes(ctx context.Context, assignment *logv1.Assignment,
 	if err != nil {
 		return err
 	}
+	created = slices.DeleteFunc(created, func(image string) bool { return bootspec.IsScratch(assignment.Spec, image) })
 	if err := checkImagesExist(dir, slices.Concat(names, created)); err != nil {
 		return err
 	}
@@ -204,14 +205,18 @@ func (v *vm) openMicrovmDirectory(ctx context.Context, assignment *logv1.Assignm
 		inPlace = nil
 	}
 
-	if err := v.noteCopiedVersion(assignment, resolved, inPlace); err != nil {
+	leftOut := inPlace
+	for _, image := range assignment.Spec.ScratchVolumes {
+		leftOut = append(leftOut, filepath.Join(resolved, image))
+	}
+	if err := v.noteCopiedVersion(assignment, resolved, leftOut); err != nil {
 		return nil, err
 	}
 
 	reader, writer := io.Pipe()
 	go func() {
 		const isNix = true
-		writer.CloseWithError(storage.SendDirectory(ctx, resolved, isNix, writer, checkUnused, inPlace...))
+		writer.CloseWithError(storage.SendDirectory(ctx, resolved, isNix, writer, checkUnused, leftOut...))
 	}()
 	return reader, nil
 }

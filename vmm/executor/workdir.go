@@ -68,6 +68,9 @@ func (v *vm) openWorkDir(ctx context.Context, boot *driver.Boot) error {
 			return fmt.Errorf("put the disk %s into the VM's directory: %w", disk.Name, err)
 		}
 	}
+	if err := v.createScratchVolumes(ctx, assignment); err != nil {
+		return err
+	}
 	return v.h.serveDisks(v.rec, boot)
 }
 
@@ -93,7 +96,8 @@ func (v *vm) checkNoImageIsHidden(assignment *logv1.Assignment) error {
 	}
 	for _, image := range images {
 		image = filepath.Clean(image)
-		if !bootspec.HasOwnDisk(assignment.Spec, image) && v.h.volumes.HasDiskOf(v.uid, image) {
+		isListed := bootspec.HasOwnDisk(assignment.Spec, image) || bootspec.IsScratch(assignment.Spec, image)
+		if !isListed && v.h.volumes.HasDiskOf(v.uid, image) {
 			return fmt.Errorf("the image %s is a disk of the VM, and spec generation %d would start with an empty one: "+
 				"return to a spec that lists it, with 'blixard vm rollback %s'", image, assignment.SpecGeneration, assignment.Name)
 		}
@@ -311,5 +315,5 @@ func (v *vm) unlinkImages() error {
 	if v.rec == nil {
 		return nil
 	}
-	return v.h.volumes.UnlinkImages(v.workDir())
+	return errors.Join(v.removeScratchVolumes(), v.h.volumes.UnlinkImages(v.workDir()))
 }

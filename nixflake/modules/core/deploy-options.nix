@@ -82,6 +82,9 @@ in
   onLeaseEnd = optional (types.enum [ "suspend" "kill" ]) "What happens to the VM when its host has lost the servers for a whole lease (default suspend).";
   cpuModel = optional types.str "QEMU's CPU model, such as EPYC-v3,+ibpb, for live moves between different CPUs. It replaces microvm.cpu (default: the host's CPU).";
   copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged; for a new VM on three machines 2, or the cluster's default-copies).";
+  scratchVolumes = optional (types.listOf types.str) ''
+    The images of new volumes that are empty at each boot, and have no copies or backups: `[ "scratch.img" ]`.
+  '';
   backup = optional types.str "When the VM is backed up: off, hourly, daily, weekly, 03:00, sun 03:00 or every 6h (default: the cluster's schedule).";
   backupExclude = optional (types.listOf types.str) "The shares and the images of the host that backups leave out, each by its mount point or its source.";
   backupSystem = optional types.bool "Whether backups contain the built system (default true). Without it, a restore needs the flake or a binary cache.";

@@ -1041,9 +1041,12 @@ type FlakeVM struct {
 	// microvm.hugepageMem is set.
 	NeedsHugePages bool `protobuf:"varint,2142,opt,name=needs_huge_pages,json=needsHugePages,proto3" json:"needs_huge_pages,omitempty"`
 	// The interfaces that the flake declares on the host.
-	Taps          []*GuestTap `protobuf:"bytes,2143,rep,name=taps,proto3" json:"taps,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Taps []*GuestTap `protobuf:"bytes,2143,rep,name=taps,proto3" json:"taps,omitempty"`
+	// The volumes that a command in microvm.preStart deletes, moves or overwrites. From cluster version 2 on, a client sets
+	// MicrovmVolume.replaced_by_pre_start for each.
+	ReplacedImages []string `protobuf:"bytes,2162,rep,name=replaced_images,json=replacedImages,proto3" json:"replaced_images,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *FlakeVM) Reset() {
@@ -1177,6 +1180,13 @@ func (x *FlakeVM) GetNeedsHugePages() bool {
 func (x *FlakeVM) GetTaps() []*GuestTap {
 	if x != nil {
 		return x.Taps
+	}
+	return nil
+}
+
+func (x *FlakeVM) GetReplacedImages() []string {
+	if x != nil {
+		return x.ReplacedImages
 	}
 	return nil
 }
@@ -1689,7 +1699,7 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12 \n" +
 	"\fmay_have_vms\x18\x03 \x01(\bR\n" +
-	"mayHaveVms\"\xed\x04\n" +
+	"mayHaveVms\"\x97\x05\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
@@ -1706,7 +1716,8 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\x0efailure_action\x18\x14 \x01(\x0e2\x19.blixard.v1.FailureActionR\rfailureAction\x12*\n" +
 	"\x11without_pre_start\x18\x15 \x01(\bR\x0fwithoutPreStart\x12)\n" +
 	"\x10needs_huge_pages\x18\xde\x10 \x01(\bR\x0eneedsHugePages\x12)\n" +
-	"\x04taps\x18\xdf\x10 \x03(\v2\x14.blixard.v1.GuestTapR\x04tapsB\v\n" +
+	"\x04taps\x18\xdf\x10 \x03(\v2\x14.blixard.v1.GuestTapR\x04taps\x12(\n" +
+	"\x0freplaced_images\x18\xf2\x10 \x03(\tR\x0ereplacedImagesB\v\n" +
 	"\t_replicas\"\xcb\x01\n" +
 	"\x17FindMissingPathsRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12J\n" +

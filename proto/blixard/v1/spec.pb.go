@@ -679,6 +679,9 @@ type VMSpec struct {
 	Shares []*Share `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"`
 	// PCI devices of the host that no other VM uses. Only with image or boot. At most 8 kinds.
 	Devices []*DeviceRequest `protobuf:"bytes,11,rep,name=devices,proto3" json:"devices,omitempty"`
+	// The images of a NixOS VM that are empty at each boot, such as scratch.img. They have no copies or backups, and don't
+	// tie the VM to its host. An existing disk can't become one. Requires cluster version 2. A change takes effect at the next start.
+	ScratchVolumes []string `protobuf:"bytes,2160,rep,name=scratch_volumes,json=scratchVolumes,proto3" json:"scratch_volumes,omitempty"`
 	// The type of machine that QEMU emulates. Only with image or boot.
 	Machine Machine `protobuf:"varint,12,opt,name=machine,proto3,enum=blixard.v1.Machine" json:"machine,omitempty"`
 	// The CPU that the guest sees under QEMU (default: that of its host). The value is a model with its version, and
@@ -902,6 +905,13 @@ func (x *VMSpec) GetShares() []*Share {
 func (x *VMSpec) GetDevices() []*DeviceRequest {
 	if x != nil {
 		return x.Devices
+	}
+	return nil
+}
+
+func (x *VMSpec) GetScratchVolumes() []string {
+	if x != nil {
+		return x.ScratchVolumes
 	}
 	return nil
 }
@@ -3568,9 +3578,11 @@ type MicrovmVolume struct {
 	// The share or image that an import has replaced with this volume. Unset for a volume of the flake.
 	Origin *MicrovmMount `protobuf:"bytes,3,opt,name=origin,proto3" json:"origin,omitempty"`
 	// The shares inside of origin. The guest gets each as a bind mount of its directory in this volume.
-	InnerShares   []*MicrovmMount `protobuf:"bytes,2120,rep,name=inner_shares,json=innerShares,proto3" json:"inner_shares,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	InnerShares []*MicrovmMount `protobuf:"bytes,2120,rep,name=inner_shares,json=innerShares,proto3" json:"inner_shares,omitempty"`
+	// The image is among FlakeVM.replaced_images, so the VM can have copies only if this is a scratch volume. Requires cluster version 2.
+	ReplacedByPreStart bool `protobuf:"varint,2161,opt,name=replaced_by_pre_start,json=replacedByPreStart,proto3" json:"replaced_by_pre_start,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *MicrovmVolume) Reset() {
@@ -3629,6 +3641,13 @@ func (x *MicrovmVolume) GetInnerShares() []*MicrovmMount {
 		return x.InnerShares
 	}
 	return nil
+}
+
+func (x *MicrovmVolume) GetReplacedByPreStart() bool {
+	if x != nil {
+		return x.ReplacedByPreStart
+	}
+	return false
 }
 
 // MicrovmMount is an element of microvm.shares, or an element of microvm.volumes whose image has an absolute path.
@@ -4800,7 +4819,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xd8\x0e\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x82\x0f\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -4821,7 +4840,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\avolumes\x18\t \x03(\v2\x17.blixard.v1.VolumeMountR\avolumes\x12)\n" +
 	"\x06shares\x18\n" +
 	" \x03(\v2\x11.blixard.v1.ShareR\x06shares\x123\n" +
-	"\adevices\x18\v \x03(\v2\x19.blixard.v1.DeviceRequestR\adevices\x12-\n" +
+	"\adevices\x18\v \x03(\v2\x19.blixard.v1.DeviceRequestR\adevices\x12(\n" +
+	"\x0fscratch_volumes\x18\xf0\x10 \x03(\tR\x0escratchVolumes\x12-\n" +
 	"\amachine\x18\f \x01(\x0e2\x13.blixard.v1.MachineR\amachine\x12\x1b\n" +
 	"\tcpu_model\x18\x1b \x01(\tR\bcpuModel\x12&\n" +
 	"\x0ekernel_version\x18\xf0\x06 \x01(\tR\rkernelVersion\x123\n" +
@@ -5113,13 +5133,14 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\amachine\x18\x05 \x01(\tR\amachine\x12\x1e\n" +
 	"\n" +
 	"inhibitors\x18\x06 \x01(\tR\n" +
-	"inhibitors\"\xb4\x01\n" +
+	"inhibitors\"\xe8\x01\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x120\n" +
 	"\x06origin\x18\x03 \x01(\v2\x18.blixard.v1.MicrovmMountR\x06origin\x12<\n" +
-	"\finner_shares\x18\xc8\x10 \x03(\v2\x18.blixard.v1.MicrovmMountR\vinnerShares\"\xc7\x01\n" +
+	"\finner_shares\x18\xc8\x10 \x03(\v2\x18.blixard.v1.MicrovmMountR\vinnerShares\x122\n" +
+	"\x15replaced_by_pre_start\x18\xf1\x10 \x01(\bR\x12replacedByPreStart\"\xc7\x01\n" +
 	"\fMicrovmMount\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12)\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x15.blixard.v1.MountKindR\x04kind\x12\x1f\n" +

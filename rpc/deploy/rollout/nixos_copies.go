@@ -46,6 +46,8 @@ func (c *Change) whyCopiesNeedConsent() string {
 		return "a take-over begins with the disks of that host"
 	case len(c.Spec.GetFlake().GetImports()) > 0:
 		return "its imports begin with the files of that host"
+	case vmspec.DiskReplacedByPreStart(c.Spec) != "":
+		return "its microvm.preStart deletes or replaces " + vmspec.DiskReplacedByPreStart(c.Spec) + ", which is not in scratchVolumes"
 	case c.mayHavePreStart():
 		return preStartRisk
 	}
@@ -69,6 +71,14 @@ func (p *Plan) notePreStartBesideCopies(c *Change) {
 	if !c.Creates() && !isAskedFor && c.copyCount() > 1 && c.mayHavePreStart() {
 		addOnce(&p.Notes, "%s keeps its copies, but %s.", c.group.Name, preStartRisk)
 	}
+}
+
+// explainScratch returns a clause about the scratch volumes of a VM that survives the loss of its host, or "".
+func explainScratch(spec *blixardv1.VMSpec) string {
+	if len(spec.GetScratchVolumes()) == 0 {
+		return ""
+	}
+	return "; as at each boot, it gets an empty " + listNames(spec.ScratchVolumes)
 }
 
 // judgeDefaultCopies sets Plan.RejectedCopies from the outcomes of the VMs and the forecasts of a rehearsal.

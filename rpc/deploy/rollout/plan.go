@@ -651,6 +651,8 @@ func bootedPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 		CpuModel:    spec.CpuModel,
 		Vcpus:       spec.Vcpus,
 		MemoryBytes: spec.MemoryBytes,
+
+		ScratchVolumes: spec.ScratchVolumes,
 	}
 	if path := spec.GetFlake().GetStorePath(); path != "" {
 		part.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{StorePath: path}}

@@ -235,6 +235,9 @@ func flatten(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 
 // hasOwnData reports whether the deletion of a VM would delete more than the writable layer of a container image.
 func hasOwnData(spec *blixardv1.VMSpec) bool {
+	if vmspec.WritesOnlyScratch(spec) {
+		return false
+	}
 	if flake := spec.GetFlake(); flake != nil && !flake.GetConfig().GetStateless() {
 		return true
 	}

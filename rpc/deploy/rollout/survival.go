@@ -276,7 +276,7 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 		case first != nil && slices.ContainsFunc(first.Ties, isInterface):
 			add(g.Name, "may not survive the loss of its host: it would start on another one, whichever network that has")
 		case first != nil:
-			predicate := "survives the loss of a host: " + explainSurvival(first, byVM[first.Name])
+			predicate := "survives the loss of a host: " + explainSurvival(first, byVM[first.Name]) + explainScratch(first.Spec)
 			if needs := first.uncheckedNeeds(); len(needs) > 0 {
 				predicate += "; but Blixard can't check that other hosts have " + listNames(needs)
 			}

@@ -56,7 +56,9 @@ func (p *Plan) setTies(ties []*blixardv1.HostTie) {
 
 func isOneCopy(tie *blixardv1.HostTie) bool { return vmspec.KindOfTie(tie) == vmspec.TieOneCopy }
 
-func (c *Change) lacksOnlyCopies() bool { return len(c.Ties) == 1 && isOneCopy(c.Ties[0]) }
+func (c *Change) lacksOnlyCopies() bool {
+	return len(c.Ties) == 1 && isOneCopy(c.Ties[0]) && vmspec.DiskReplacedByPreStart(c.Spec) == ""
+}
 
 func (c *Change) takesOver() bool { return c.Creates() && c.group.TakeOver != nil }
 

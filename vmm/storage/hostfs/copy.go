@@ -16,13 +16,23 @@ import (
 
 // CopyFile copies a file to a new one, by reflink if possible and otherwise as a sparse copy. The caller syncs the copy.
 func CopyFile(ctx context.Context, fsys vfs.FS, from, to string) error {
+	return copyFile(ctx, fsys, from, to, os.O_CREATE|os.O_EXCL)
+}
+
+// OverwriteFile is CopyFile to an existing file. That file keeps its inode, so a process that has it open sees the new content.
+func OverwriteFile(ctx context.Context, fsys vfs.FS, from, to string) error {
+	return copyFile(ctx, fsys, from, to, os.O_TRUNC)
+}
+
+// copyFile opens the target with flags, which must leave it empty.
+func copyFile(ctx context.Context, fsys vfs.FS, from, to string, flags int) error {
 	in, err := fsys.OpenRead(from)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
 
-	out, err := fsys.Open(to, os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW)
+	out, err := fsys.Open(to, flags|unix.O_NOFOLLOW)
 	if err != nil {
 		return err
 	}

@@ -94,7 +94,25 @@ func (f *Flake) Evaluate(cli *cmdclient.Client, req *blixardv1.EvaluateFlakeRequ
 			vm.Spec.GetFlake().Derivation = ""
 		}
 	}
-	return result, nil
+	return result, markReplacedImages(cli, result.VMs)
+}
+
+// markReplacedImages stores FlakeVM.replaced_images in the specs, unless the cluster version is too low for that.
+func markReplacedImages(cli *cmdclient.Client, vms []*blixardv1.FlakeVM) error {
+	if !slices.ContainsFunc(vms, func(vm *blixardv1.FlakeVM) bool { return len(vm.ReplacedImages) > 0 }) {
+		return nil
+	}
+	settings, err := cli.API.Cluster.GetSettings(cli.Context(), &blixardv1.GetSettingsRequest{})
+	if err != nil || settings.ClusterVersion < vmspec.ScratchClusterVersion {
+		return err
+	}
+
+	for _, vm := range vms {
+		for _, volume := range vm.Spec.GetFlake().GetConfig().GetVolumes() {
+			volume.ReplacedByPreStart = slices.Contains(vm.ReplacedImages, volume.Image)
+		}
+	}
+	return nil
 }
 
 // Warn prints a warning about the flake, once.

@@ -27,6 +27,7 @@ type PolicyFlags struct {
 	Backup      *string           `placeholder:"WHEN" help:"Schedule of backups: off, default, hourly, 03:00, 'sun 03:00' or 'every 6h'."`
 
 	BackupExclude []string `sep:"none" placeholder:"PATH" help:"Mount point or source of a share that backups leave out. Repeatable. An update replaces the list, and '' empties it."`
+	ScratchVolume []string `sep:"none" placeholder:"IMAGE" help:"New volume of a NixOS VM that is empty at each boot. Repeatable. An update replaces the list, and '' empties it."`
 }
 
 // stopTimeout is a duration. As in Docker, a number without a unit counts seconds.
@@ -58,9 +59,8 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 	if err := draft.BackupFlag(&spec.Backup, f.Backup); err != nil {
 		return err
 	}
-	if len(f.BackupExclude) > 0 {
-		spec.BackupExclude = slices.DeleteFunc(slices.Clone(f.BackupExclude), func(path string) bool { return path == "" })
-	}
+	replaceIfGiven(&spec.BackupExclude, f.BackupExclude)
+	replaceIfGiven(&spec.ScratchVolumes, f.ScratchVolume)
 	if err := f.applyRestart(spec); err != nil {
 		return err
 	}
@@ -74,6 +74,13 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 		return err
 	}
 	return draft.EnumFlag(&spec.OnUpdate, "--on-update", f.OnUpdate)
+}
+
+// replaceIfGiven replaces a list of a spec with the values of a repeatable flag. An empty value stands for none.
+func replaceIfGiven(list *[]string, values []string) {
+	if len(values) > 0 {
+		*list = slices.DeleteFunc(slices.Clone(values), func(value string) bool { return value == "" })
+	}
 }
 
 // dockerPolicies has the restart policies of a spec for Docker's names. A stopped VM always stays stopped.

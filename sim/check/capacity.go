@@ -352,7 +352,7 @@ func (ck *capacityChecker) checkReservation(w *env, state *cluster.State, vm *lo
 
 	// A stopped container reserves its disks again at its next start (see containerMiB).
 	isStoppedContainer := vm.Deallocated && bootspec.HasPrograms(vm.Spec.GetBoot())
-	if need := readOnlyMiB(vm.Spec); placement.DiskMib < need && !isStoppedContainer {
+	if need := placedMiB(vm.Spec); placement.DiskMib < need && !isStoppedContainer {
 		w.FailRun(accountedAsAsked, "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, placement.DiskMib)
 	}
 	if vm.Deallocated {
@@ -477,11 +477,29 @@ func foundMiB(latest *newest.State, node uint64) (mib uint64) {
 	return mib
 }
 
-// readOnlyMiB returns the size of the disks of a spec that are not volumes, without the modules of the cluster's kernel.
-func readOnlyMiB(s *blixardv1.VMSpec) (mib uint64) {
+// placedMiB returns the size of the disks of a spec that are not volumes, without the modules of the cluster's kernel.
+func placedMiB(s *blixardv1.VMSpec) (mib uint64) {
 	for _, d := range s.GetBoot().GetDisks() {
 		if d.ReadOnly && !bootspec.IsModulesDisk(s.GetBoot(), d) {
 			mib += d.SizeMiB()
+		}
+	}
+	return mib + scratchMiB(s)
+}
+
+// scratchMiB returns the size of the images that a spec declares scratch.
+func scratchMiB(spec *blixardv1.VMSpec) (mib uint64) {
+	for _, image := range spec.GetScratchVolumes() {
+		isImage := func(v *blixardv1.MicrovmVolume) bool { return v.Image == image }
+		volumes := spec.GetFlake().GetConfig().GetVolumes()
+		if i := slices.IndexFunc(volumes, isImage); i >= 0 {
+			mib += volumes[i].SizeMiB()
+		}
+
+		for _, d := range spec.GetNixos().GetDisks() {
+			if bootspec.ImageOf(d) == image {
+				mib += d.SizeMiB()
+			}
 		}
 	}
 	return mib
@@ -500,15 +518,19 @@ func writableMiB(spec *blixardv1.VMSpec) uint64 {
 			mib += d.SizeMiB()
 		}
 	}
-	return mib
+	return mib - min(mib, scratchMiB(spec))
 }
 
 // checkOwnVolumes checks that the volumes of a VM's own disks are as large as its spec requires.
 func checkOwnVolumes(w *env, state *cluster.State, vm *logv1.VM) {
 	var mib uint64
 	for _, hold := range vm.Volumes {
-		if hold.OwnDisk != "" && !hold.Leaving {
-			mib += state.Volume(hold.Volume).GetSpec().GetSizeMib()
+		if hold.OwnDisk == "" || hold.Leaving {
+			continue
+		}
+		mib += state.Volume(hold.Volume).GetSpec().GetSizeMib()
+		if slices.Contains(vm.Spec.ScratchVolumes, hold.OwnDisk) {
+			w.FailRun(accountedAsAsked, "VM %s holds the volume %s for a scratch volume", vm.Name, hold.Volume)
 		}
 	}
 

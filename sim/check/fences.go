@@ -284,7 +284,7 @@ func couldTakeVM(latest *newest.State, host *logv1.Node, vm *logv1.VM) bool {
 		return false
 	}
 
-	diskMiB := readOnlyMiB(vm.Spec)
+	diskMiB := placedMiB(vm.Spec)
 	for _, volume := range latest.VolumesOf(vm) {
 		mayBeReplaced := volume.Owner != "" && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 		switch {

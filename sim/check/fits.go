@@ -88,7 +88,7 @@ func (w *env) suits(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
 }
 
 func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
-	needs := vmNeeds{size: fit.SizeOf(vm.Spec), diskMiB: readOnlyMiB(vm.Spec)}
+	needs := vmNeeds{size: fit.SizeOf(vm.Spec), diskMiB: placedMiB(vm.Spec)}
 	for _, hold := range vm.Volumes {
 		if !hold.Leaving {
 			needs.addVolume(state, vm, state.Volume(hold.Volume), when)
@@ -96,6 +96,7 @@ func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
 	}
 	if fallback := fallbackOf(state, vm); fallback != nil {
 		needs.size = needs.size.Max(fit.SizeOf(fallback))
+		needs.diskMiB += scratchMiB(fallback) - min(scratchMiB(fallback), scratchMiB(vm.Spec))
 	}
 	return needs
 }

@@ -406,7 +406,9 @@ func hasLocalData(s *blixardv1.VMSpec) bool {
 		return true
 	}
 	isWritable := func(d *blixardv1.Disk) bool { return !d.ReadOnly }
-	isOwn := func(d *blixardv1.NixosDisk) bool { return !strings.HasPrefix(d.Path, "/") }
+	isOwn := func(d *blixardv1.NixosDisk) bool {
+		return !strings.HasPrefix(d.Path, "/") && !slices.Contains(s.ScratchVolumes, bootspec.ImageOf(d))
+	}
 	return slices.ContainsFunc(s.GetNixos().GetDisks(), isOwn) || slices.ContainsFunc(s.GetBoot().GetDisks(), isWritable)
 }
 

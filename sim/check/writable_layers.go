@@ -60,7 +60,7 @@ func (ck *writableLayersChecker) onEntry(w *env, latest *newest.State) {
 // checkContainer checks the reservation and the volumes of a VM with a container image.
 func (ck *writableLayersChecker) checkContainer(w *env, latest *newest.State, vm *logv1.VM) {
 	w.checks["writable-layers"]++
-	want := readOnlyMiB(vm.Spec)
+	want := placedMiB(vm.Spec)
 
 	// A stopped VM is placed by an offline move. capacityChecker checks its smaller reservation.
 	isPlacedToRun := placedAt(vm) == latest.Index && !vm.Deallocated
@@ -112,7 +112,7 @@ func containerMiB(latest *newest.State, vm *logv1.VM) uint64 {
 		return 0
 	}
 
-	mib := readOnlyMiB(vm.Spec)
+	mib := placedMiB(vm.Spec)
 	for _, volume := range latest.VolumesOf(vm) {
 		if volume.Idle && volume.Replication == nil {
 			mib += fit.ReservedMiB(volume, volume.Spec.SizeMib)

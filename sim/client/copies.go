@@ -235,10 +235,14 @@ func (c *client) drawCopiedMounts() (mounts []*blixardv1.VolumeMount) {
 }
 
 // drawCopiedNix makes spec a NixOS VM or a flake with one or two volumes, so that updates add and drop one.
+// The second one may be a scratch volume, so updates and rollbacks also try to change its kind.
 func drawCopiedNix(r *rand.Rand, spec *blixardv1.VMSpec, isFlake bool) {
 	const diskBytes = 64 * blixardv1.MiB
 	version := r.IntN(3)
 	images := []string{"a.img", "b.img"}[:1+r.IntN(2)]
+	if len(images) > 1 && r.IntN(3) == 0 {
+		spec.ScratchVolumes = images[1:]
+	}
 	if version > 0 {
 		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 	}

@@ -99,6 +99,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"host_credentials":                 {"/srv/0/key"},
 	"blixard.v1.MicrovmMount.source":   {"/srv/0", "/srv/1", "/srv/0/c.img"},
 	"backup_exclude":                   {"/srv/0", "/mnt/a"},
+	"scratch_volumes":                  {"a.img", "b.img"},
 	"other_storage":                    {"/srv/0"},
 	"blixard.v1.MicrovmVolume.image":   {"a.img", "b.img"},
 	"cidr6":                            {"fd00:7::/64"},

@@ -121,4 +121,10 @@ func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		return isInUse && hasData && vmspec.MayKeepInDirectory(spec, v.Disk)
 	}
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))
+
+	becomesScratch := func(v *logv1.ClusterVolume) bool {
+		hasData := v.Owner == vm.Uid && v.IsCreated() && !v.IsReplaced()
+		return hasData && slices.Contains(spec.GetScratchVolumes(), v.Disk) && !slices.Contains(vm.Spec.ScratchVolumes, v.Disk)
+	}
+	p.must(text.DiskIsNotScratch, p.anyVolume(becomesScratch))
 }

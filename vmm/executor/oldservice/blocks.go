@@ -159,6 +159,9 @@ func (b *Blocks) readRecords() (map[string]record, error) {
 	records := map[string]record{}
 	for _, file := range files {
 		r, err := readRecord(file)
+		if errors.Is(err, errNoRecord) { // must not keep the host from blocking and watching the other services
+			continue
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -184,6 +184,19 @@ func TestKeepBlocksAServiceThatRunsAndReportsIt(t *testing.T) {
 	}
 }
 
+func TestFileOfAUserDoesNotHideTheBlocks(t *testing.T) {
+	r := newRig(t)
+	r.put("data/blocked/wiki", "")
+	if block := r.only(mailOf("1-7")); block.Service != "microvm@mail" || block.Ineffective != "" {
+		t.Errorf("got %v", block)
+	}
+
+	r.succeeds(r.Lift(t.Context(), "microvm@mail", "1-7"))
+	if left, _ := filepath.Glob(r.dir + "/*"); len(left) != 1 || filepath.Base(left[0]) != "wiki" {
+		t.Errorf("these files are left: %q", left)
+	}
+}
+
 func TestNameStaysTextInTheFilesOfABlock(t *testing.T) {
 	r := newRig(t)
 	const dir = "/srv/a %i\n[Service]"

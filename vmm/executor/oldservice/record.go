@@ -33,6 +33,9 @@ func (r record) text(dropInDir string) []byte {
 	return fmt.Appendf(nil, "%s%s\n[Unit]\nConditionPathExists=!%s/%%n.d/%s\n", fileHead, encoded, dropInDir, dropInName)
 }
 
+// errNoRecord is the error for a file that Blixard has not written, such as one that a user has created with touch.
+var errNoRecord = errors.New("not a file of a block")
+
 func readRecord(path string) (r record, _ error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -41,7 +44,7 @@ func readRecord(path string) (r record, _ error) {
 
 	encoded, _, _ := strings.Cut(strings.TrimPrefix(string(text), fileHead), "\n")
 	if json.Unmarshal([]byte(encoded), &r) != nil || r.Directory == "" {
-		return r, fmt.Errorf("%s is not a file of a block; move it away", path)
+		return r, errNoRecord
 	}
 	return r, nil
 }

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -147,7 +148,9 @@ func (j *selfJoin) handleFailure(err error) {
 
 	switch detail.Reason {
 	case text.TokenInvalid.Name, text.NameNotInvited.Name, text.NodeExists.Name:
-		j.refuse(detail.Message, "if "+name+" was a member before and 'blixard node list' still shows it, make sure that no other "+
+		// A member without its file system looks like a new machine, and its removal would give up its disks.
+		j.refuse(detail.Message, "if the data of "+name+" are only missing from "+j.d.cfg.DataDir+", mount them and run 'blixard node restart'; "+
+			"if they are gone and 'blixard node list' still shows "+name+", make sure that no other "+
 			"machine is that node, and run 'blixard node remove --lost "+name+"'; then "+inviteAgain)
 		j.releaseKey()
 	case text.NodeAddressInUse.Name, text.InvitedAsHost.Name:
@@ -161,7 +164,7 @@ func (j *selfJoin) handleFailure(err error) {
 		j.reportWait(detail.Message, "check that a server runs, and that it and this machine can reach each other's port "+
 			"(the setting advertise chooses this node's address); if the cluster has other servers or another CA by now, "+inviteAgain)
 	default:
-		j.reportWait(detail.Message, detail.Advice)
+		j.reportWait(detail.Message, cmp.Or(detail.Advice, "run 'blixard cluster status' on a server"))
 	}
 }
 

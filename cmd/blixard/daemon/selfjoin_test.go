@@ -1,12 +1,16 @@
 package daemon
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -77,6 +81,26 @@ func TestDataDirIsEmptyOnlyWithoutRemainsOfANode(t *testing.T) {
 		if err := d.checkDataDirEmpty(); (err == nil) != c.isEmpty {
 			t.Errorf("%s: %v", c.name, err)
 		}
+	}
+}
+
+// adviceAfter returns the next step that a node n2 shows after a refusal of its join.
+func adviceAfter(t *testing.T, reason string) string {
+	d := &daemon{cfg: &Config{Name: "n2", DataDir: t.TempDir()}, log: slog.New(slog.DiscardHandler)}
+	(&selfJoin{d: d}).handleFailure(&apierr.Refusal{Detail: &logv1.Error{Reason: reason}})
+	return d.joinProblem.Load().GetAdvice()
+}
+
+func TestSpentNameAdvisesAMountBeforeARemoval(t *testing.T) {
+	before, _, advisesRemoval := strings.Cut(adviceAfter(t, text.NameNotInvited.Name), "blixard node remove --lost n2")
+	if !advisesRemoval || !strings.Contains(before, "mount them") {
+		t.Errorf("the advice begins with %q", before)
+	}
+}
+
+func TestRefusedJoinAlwaysHasANextStep(t *testing.T) {
+	if adviceAfter(t, text.NodeWithoutRole.Name) == "" {
+		t.Error("the node shows no next step")
 	}
 }
 

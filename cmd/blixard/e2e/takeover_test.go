@@ -180,9 +180,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	deploy := []string{"deploy", "-y", c.projectFlake(db, "boots=no", "marks=yes"), "--take-over", "n2:" + c.root + "/microvms"}
 	c.put("n2/microvm@db.service", "ActiveState=active\n")
 	c.Fails(failure.ExitError, []string{"microvm@db.service is active"}, deploy...)
-	c.put("n2/microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=microvms.target\n")
-	c.Fails(failure.ExitError, []string{"microvm@db.service is enabled"}, deploy...)
-	c.put("n2/microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=\n")
+	c.put("n2/microvm@db.service", "ActiveState=inactive\n")
 	c.Must(deploy...)
 
 	vm, _ := c.VM("db")

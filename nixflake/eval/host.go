@@ -41,9 +41,18 @@ func instancesOf(q *blixardv1.HostQuery) []string {
 	return slices.Compact([]string{path[len(path)-1], q.Vm})
 }
 
-// findHosts returns the configurations that are hosts of microvm.nix, or may be, unless each query names its host.
+// needsSearch reports whether a query is worth the evaluation of the flake's other configurations. --only promises to
+// avoid that, so it then takes a sign that the VM has a host: a take-over, or a tap.
+func (e *evaluation) needsSearch(q *blixardv1.HostQuery) bool {
+	if namedHost(q) != "" {
+		return false
+	}
+	return len(e.request.GetSelection().GetOnly()) == 0 || q.Node != "" || len(q.Taps) > 0
+}
+
+// findHosts returns the configurations that are hosts of microvm.nix, or may be, if a query needs them.
 func (e *evaluation) findHosts(ctx context.Context, queries []*blixardv1.HostQuery) (map[string]topLevel, error) {
-	if !slices.ContainsFunc(queries, func(q *blixardv1.HostQuery) bool { return namedHost(q) == "" }) {
+	if !slices.ContainsFunc(queries, e.needsSearch) {
 		return nil, nil
 	}
 	flake, err := e.readIndex(ctx)

@@ -197,3 +197,28 @@ func TestHostSelectsTheVMsOfItsAutostart(t *testing.T) {
 	}
 	wantLines(t, m.describeHosts(&blixardv1.HostQuery{Vm: "wiki"}), "\nwiki on rack")
 }
+
+func TestOnlySearchesForTheHostOfATakeOverOrATap(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations = { rack.config.microvm = { vms = { }; autostart = [ "wiki" ]; }; wiki = vm 1; };`)
+	for name, test := range map[string]struct {
+		query *blixardv1.HostQuery
+		hosts int
+	}{
+		"a plain VM":  {query: &blixardv1.HostQuery{Vm: "wiki"}},
+		"a take-over": {query: &blixardv1.HostQuery{Vm: "wiki", Node: "n1"}, hosts: 1},
+		"a tap":       {query: &blixardv1.HostQuery{Vm: "wiki", Taps: []*blixardv1.GuestTap{{Id: "vm-wiki"}}}, hosts: 1},
+	} {
+		result, err := m.evaluate(m.repo, &blixardv1.EvaluateFlakeRequest{
+			OnlySummary: true,
+			Selection:   &blixardv1.VMSelection{Only: []string{"wiki"}},
+			HostQueries: []*blixardv1.HostQuery{test.query},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if hosts := result.Summary.HostReport.Hosts; len(hosts) != test.hosts {
+			t.Errorf("%s has the hosts %v", name, hosts)
+		}
+	}
+}

@@ -28,7 +28,7 @@ func (d *deployment) readHosts() error {
 		services := slices.DeleteFunc(slices.Clone(pending), func(service *rollout.Service) bool { return !isOfFlake(service) })
 		pending = slices.DeleteFunc(pending, isOfFlake)
 
-		selection := &blixardv1.VMSelection{Host: d.flakeHost(), Deployed: map[string]string{}}
+		selection := &blixardv1.VMSelection{Only: d.Only, Host: d.flakeHost(), Deployed: map[string]string{}}
 		for name, vm := range existing {
 			selection.Deployed[name] = vm.Spec.GetFlake().GetAttribute()
 		}

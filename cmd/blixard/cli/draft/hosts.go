@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cmdclient"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -23,14 +24,17 @@ func (f *Flake) ReadHosts(cli *cmdclient.Client, services []*rollout.Service, se
 		})
 	}
 	result, err := f.Evaluate(cli, req)
-	if err != nil {
+	if err != nil && cli.Context().Err() != nil {
 		return err
 	}
 
-	report := result.Summary.HostReport
-	if report == nil {
-		f.Warn(cli, "the units and networks of the flake's hosts are unknown, because a node with an older Blixard has evaluated it.")
+	// The VMs have been evaluated, so the plan continues. In particular, a node of 0.1.0 refuses this request.
+	if err != nil {
+		f.Warn(cli, "the units and networks of the flake's hosts are unknown: %s", failure.AsFailure(err).What)
+		return nil
 	}
+
+	report := result.Summary.HostReport
 	for _, service := range services {
 		service.Hosts = slices.DeleteFunc(slices.Clone(report.GetHosts()), func(host *blixardv1.MicrovmHost) bool { return host.Vm != service.Name })
 	}

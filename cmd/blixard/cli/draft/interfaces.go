@@ -133,6 +133,14 @@ func movableInterfaces(vm *blixardv1.FlakeVM) []*blixardv1.GuestInterface {
 func (p InterfacePlanner) CheckTapsExist(vms ...*blixardv1.FlakeVM) error {
 	var ids []string
 	for _, vm := range vms {
+		isFromOlderNode := vm.Spec.GetFlake().GetConfig().GetHasInterfaces() && len(vm.GuestInterfaces) == 0
+		if isFromOlderNode && len(p.Moves) > 0 {
+			return &failure.Failure{
+				Code: failure.ExitConflict,
+				What: "--move-tap needs cluster version 2, and a node with an older Blixard has evaluated the flake",
+				Next: "finish the upgrade of the cluster; nothing was changed",
+			}
+		}
 		for _, own := range movableInterfaces(vm) {
 			ids = append(ids, own.Id)
 		}

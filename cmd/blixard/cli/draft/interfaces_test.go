@@ -84,3 +84,16 @@ func TestAttachInterfaces(t *testing.T) {
 		}
 	}
 }
+
+func TestMoveOfATapThatAnOlderNodeHasEvaluatedAsksForTheUpgrade(t *testing.T) {
+	flake := &blixardv1.Flake{Config: &blixardv1.MicrovmConfig{HasInterfaces: true, HostInterfaces: []string{"vm-a"}}}
+	vm := &blixardv1.FlakeVM{Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}}
+	if err := (InterfacePlanner{}).CheckTapsExist(vm); err != nil {
+		t.Errorf("without a move: %v", err)
+	}
+
+	planner := InterfacePlanner{Moves: []*blixardv1.MovedTap{{Tap: "vm-a", Network: "inner"}}}
+	if err := planner.CheckTapsExist(vm); err == nil || !strings.Contains(err.Error(), "cluster version 2") {
+		t.Errorf("with a move: %v", err)
+	}
+}

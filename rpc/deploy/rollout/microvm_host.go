@@ -36,7 +36,12 @@ func (s *Service) NeedsHosts(existing *blixardv1.VM, o Options) bool {
 	}
 
 	// A label contradicts the record, and the host may have got an uplink since.
-	return len(s.Spec.Require) > 0 && len(RecordOf(existing.Annotations).InternalNetworks) > 0
+	return len(s.Spec.Require) > 0 && len(RecordOf(existing.Annotations).internalInterfaces(s.Spec)) > 0
+}
+
+// internalInterfaces returns the entries of InternalNetworks that a spec uses.
+func (r Record) internalInterfaces(spec *blixardv1.VMSpec) []string {
+	return filter(r.InternalNetworks, func(name string) bool { return slices.Contains(vmspec.OwnInterfaces(spec), name) })
 }
 
 // interfaceOf returns the subject of the tie to a network, or "" if the spec has moved the tap. An interface of the type
@@ -48,7 +53,12 @@ func interfaceOf(spec *blixardv1.VMSpec, network *blixardv1.TapNetwork) string {
 
 // recordInternalNetworks updates Record.InternalNetworks. An entry remains while the networks of the host are not read.
 func (c *Change) recordInternalNetworks() {
-	internal := filter(c.record.InternalNetworks, func(name string) bool { return slices.Contains(vmspec.OwnInterfaces(c.Spec), name) })
+	// A rollback brings a moved tap back, and reads no host.
+	internal := slices.Clone(c.record.InternalNetworks)
+	if len(c.Spec.GetFlake().GetInterfaceChanges().GetMovedTaps()) == 0 {
+		internal = c.record.internalInterfaces(c.Spec)
+	}
+
 	for _, host := range c.group.Hosts {
 		for _, network := range host.Networks {
 			internal = reject(internal, func(name string) bool { return name == interfaceOf(c.Spec, network) })
@@ -81,7 +91,7 @@ func (s *Service) internalNetworks() (list []internalNetwork) {
 // networks of the whole plan.
 func (p *Plan) addInternalTies(c *Change, all []internalNetwork) {
 	own := c.group.internalNetworks()
-	for _, subject := range c.record.InternalNetworks {
+	for _, subject := range c.record.internalInterfaces(c.Spec) {
 		tie := find(c.Ties, func(tie *blixardv1.HostTie) bool { return isInterface(tie) && tie.Subject == subject })
 		if tie == nil {
 			tie = vmspec.NewTie(vmspec.TieInterface, subject)
@@ -91,7 +101,7 @@ func (p *Plan) addInternalTies(c *Change, all []internalNetwork) {
 
 		tie.Advice = "no other host can have this network; --move-tap TAP=NETWORK moves to one that spans the hosts"
 		if i := slices.IndexFunc(own, func(n internalNetwork) bool { return n.subject == subject }); i >= 0 {
-			tie.Advice = own[i].adviseMove(all, p.cluster.Networks)
+			tie.Advice = own[i].adviseMove(all, p.networksAfterSetup(), c.adviseDeploy)
 		}
 		if refusal := c.Outcome.GetRefusal(); refusal.GetMessageKey() == text.InterfaceNeedsLabel.Name {
 			refusal.Advice = "a label does not help, because " + tie.Advice
@@ -99,13 +109,36 @@ func (p *Plan) addInternalTies(c *Change, all []internalNetwork) {
 	}
 }
 
+// networksAfterSetup returns the networks of the cluster, and those that the plan creates.
+func (p *Plan) networksAfterSetup() []*blixardv1.Network {
+	networks := slices.Clone(p.cluster.Networks)
+	for _, network := range p.Project.Networks {
+		if named(networks, network.Create.Name) == nil {
+			networks = append(networks, &blixardv1.Network{Name: network.Create.Name, Spec: network.Create.Spec})
+		}
+	}
+	return networks
+}
+
+// adviseDeploy returns the last steps of a move with some flags.
+func (c *Change) adviseDeploy(flags string) []string {
+	if c.Creates() {
+		return []string{"deploy with " + flags}
+	}
+	return []string{"deploy with " + flags, "start the VMs that you have stopped"} // a deploy doesn't
+}
+
 func isInterface(tie *blixardv1.HostTie) bool { return vmspec.KindOfTie(tie) == vmspec.TieInterface }
 
 // adviseMove returns the steps to a network that spans the hosts. They also cover the taps of all that are in the same network.
-func (n internalNetwork) adviseMove(all []internalNetwork, existing []*blixardv1.Network) string {
+// lastSteps returns how the user applies the flags.
+func (n internalNetwork) adviseMove(all []internalNetwork, existing []*blixardv1.Network, lastSteps func(flags string) []string) string {
 	name := n.Link
 	if vmspec.ValidateName(name) != nil || named(existing, name) != nil {
 		name = "guests"
+	}
+	for i := 2; named(existing, name) != nil; i++ {
+		name = fmt.Sprint("guests-", i)
 	}
 
 	var steps []string
@@ -126,7 +159,7 @@ func (n internalNetwork) adviseMove(all []internalNetwork, existing []*blixardv1
 			addOnce(&flags, "--move-tap %s", advice.Word(other.Tap+"="+name))
 		}
 	}
-	steps = append(steps, "deploy with "+strings.Join(flags, " "))
+	steps = append(steps, lastSteps(strings.Join(flags, " "))...)
 	return fmt.Sprintf("%s exists only inside of %s, so no other host can have this network. For one that spans the hosts, %s",
 		describeNetwork(n.TapNetwork), n.host, listNames(steps))
 }
@@ -187,8 +220,11 @@ func HostNotes(s *Service, networks []*blixardv1.Network) (notes []string) {
 	}
 
 	internal := s.internalNetworks()
+	update := func(flags string) []string {
+		return []string{"add " + flags + " to 'vm create', or later to 'vm update --flake'"}
+	}
 	for _, network := range internal {
-		addOnce(&notes, "%s is tied to its host by the interface %s: %s.", s.Name, network.subject, network.adviseMove(internal, networks))
+		addOnce(&notes, "%s is tied to its host by the interface %s: %s.", s.Name, network.subject, network.adviseMove(internal, networks, update))
 	}
 	return notes
 }

@@ -125,3 +125,33 @@ func TestSurvivalNamesWhatNoHostReports(t *testing.T) {
 	tie := &blixardv1.HostTie{Vm: "app", Kind: string(vmspec.TieInterface), Subject: "tap0"}
 	wantInNotes(t, notesOfSurvivor(newFake(t, 3).plan(plain, Options{}), tie), "!survives", "app may not survive")
 }
+
+func TestTapThatReturnsFromItsMoveIsStillInternal(t *testing.T) {
+	c := newFake(t, 3)
+	c.store(shop(labelledGuest(&blixardv1.TapNetwork{Tap: "vm-app", Link: "inner", Internal: true})))
+
+	moved := labelledGuest(nil)
+	moved.Spec.GetFlake().Config.HostInterfaces = nil
+	moved.Spec.GetFlake().InterfaceChanges = &blixardv1.InterfaceChanges{MovedTaps: []*blixardv1.MovedTap{{Tap: "vm-app"}}}
+	p := c.plan(shop(moved), Options{})
+	wantInNotes(t, notesOfSurvivor(p), "app survives", "!no other host")
+
+	// A rollback keeps the record of the deploy that it undoes.
+	c.VMs[0].Annotations = p.Changes()[0].record.accepted().annotate(nil)
+	wantInNotes(t, notesOfSurvivor(c.plan(shop(labelledGuest(nil)), Options{})), "!survives", "no other host can have this network")
+}
+
+func TestAdviceForAMoveFitsTheNetworksAndTheVM(t *testing.T) {
+	app := labelledGuest(&blixardv1.TapNetwork{Tap: "vm-app", Internal: true, Subnet: "10.9.0.0/24", Gateway: "10.9.0.1"})
+	taken := []*blixardv1.Network{{Name: "guests", Spec: &blixardv1.NetworkSpec{Cidr: "10.8.0.0/24"}}}
+	wantInNotes(t, strings.Join(HostNotes(app, taken), "\n"), "create guests-2 10.9.0.0/24", "--move-tap vm-app=guests-2 to 'vm create'")
+
+	c := newFake(t, 3)
+	declaring := shop(app)
+	create := &blixardv1.CreateNetworkRequest{Name: "vms", Spec: &blixardv1.NetworkSpec{Cidr: "10.9.0.0/24"}}
+	declaring.Networks = []Resource[*blixardv1.CreateNetworkRequest]{{Create: create}}
+	wantInNotes(t, notesOfSurvivor(c.plan(declaring, Options{})), "!network create", "--move-tap vm-app=vms", "!start the VMs")
+
+	c.store(shop(app))
+	wantInNotes(t, notesOfSurvivor(c.plan(shop(app), Options{})), "start the VMs that you have stopped")
+}

@@ -54,7 +54,7 @@ type Record struct {
 	TakeOver string `json:"takeOver,omitzero"`
 	// DeferredCopies is the number of copies that the VM had before a live share or a restore on fewer hosts, or 0.
 	DeferredCopies uint32 `json:"deferredCopies,omitzero"`
-	// InternalNetworks has the taps and bridges of the VM whose networks exist only inside of its NixOS host.
+	// InternalNetworks has the taps and bridges of the VM whose networks exist only inside of its NixOS host, also after their move.
 	InternalNetworks []string `json:"internalNetworks,omitzero"`
 	// Backup is the id of the backup from before the first deploy that has not succeeded, or "".
 	Backup string `json:"backup,omitzero"`

@@ -253,7 +253,7 @@ func (p *Plan) noteSurvival(forecasts []*blixardv1.HostLossForecast) {
 
 	// The cluster would start a VM with an internal network elsewhere, where nothing reaches it.
 	isLost := func(c *Change) bool {
-		return byVM[c.Name].GetReason() != "" || (byVM[c.Name] != nil && len(c.record.InternalNetworks) > 0)
+		return byVM[c.Name].GetReason() != "" || (byVM[c.Name] != nil && len(c.record.internalInterfaces(c.Spec)) > 0)
 	}
 
 	// A service is described by a VM that would be lost, or else by its first one.

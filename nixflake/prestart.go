@@ -9,7 +9,8 @@ import (
 
 // A VM with copies can't start if its microvm.preStart deletes, renames or truncates an image. This file finds the usual
 // commands for that in the text of the script. It runs nothing, so it misses a computed name, and a command in another program.
-// The result only ever refuses copies, and never decides that data may be deleted.
+// The result only ever refuses copies, and never decides that data may be deleted. No option overrides that refusal, so a
+// command that may well be harmless does not count.
 
 // ReplacedImages returns the images among the volumes that PreStart deletes, moves or overwrites.
 func (c *Config) ReplacedImages() (images []string) {
@@ -46,6 +47,7 @@ type fileUses struct {
 
 func findFileUses(script string) (uses fileUses) {
 	variables := map[string][]string{"PWD": {"."}}
+	dirs := dirStack{"."}
 	for _, words := range splitCommands(script) {
 		var expanded []string
 		for _, word := range words {
@@ -67,14 +69,61 @@ func findFileUses(script string) (uses fileUses) {
 		case len(expanded) > 2 && expanded[0] == "for":
 			variables[expanded[1]] = expanded[3:]
 		default:
-			uses.addCommand(path.Base(expanded[0]), expanded[1:])
+			program := path.Base(expanded[0])
+			dirs = dirs.after(program, operandsOf(expanded[1:]))
+
+			var own fileUses
+			own.addCommand(program, expanded[1:])
+			uses.removed = append(uses.removed, dirs.resolve(own.removed)...)
+			uses.written = append(uses.written, dirs.resolve(own.written)...)
+			uses.tested = append(uses.tested, dirs.resolve(own.tested)...)
 		}
 	}
 	return uses
 }
 
+// dirStack has the working directories of a script, with the present one last. The VM's directory is ".".
+type dirStack []string
+
+// after returns the stack that a command leaves. A subshell counts as pushd and popd.
+func (d dirStack) after(program string, operands []string) dirStack {
+	last := len(d) - 1
+	switch program {
+	case "(":
+		return append(d, d[last])
+	case ")", "popd":
+		return d[:max(last, 1)] // a pattern of case has no "("
+	case "cd", "pushd":
+		target := "." // as 'cd -' usually is
+		if len(operands) > 0 {
+			target = d.resolve(operands)[0]
+		}
+		if program == "cd" {
+			d = d[:last]
+		}
+		return append(d, target)
+	}
+	return d
+}
+
+// resolve returns what some paths mean in the present directory.
+func (d dirStack) resolve(paths []string) (resolved []string) {
+	dir := d[len(d)-1]
+	for _, name := range paths {
+		if !path.IsAbs(name) && len(dir) <= maxPathBytes {
+			name = path.Join(dir, name)
+		}
+		resolved = append(resolved, name)
+	}
+	return resolved
+}
+
+func operandsOf(args []string) []string {
+	return slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return strings.HasPrefix(arg, "-") })
+}
+
 func (u *fileUses) addCommand(program string, args []string) {
-	operands := slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return strings.HasPrefix(arg, "-") })
+	operands := operandsOf(args)
 	if len(operands) == 0 {
 		return
 	}
@@ -83,7 +132,7 @@ func (u *fileUses) addCommand(program string, args []string) {
 
 	program, _, _ = strings.Cut(program, ".") // mkfs.ext4
 	switch program {
-	case "[", "[[", "test":
+	case "[", "[[", "test", "blkid":
 		u.tested = append(u.tested, operands...)
 	case "rm", "unlink", "shred":
 		u.removed = append(u.removed, operands...)
@@ -91,6 +140,10 @@ func (u *fileUses) addCommand(program string, args []string) {
 		u.written = append(u.written, operands...)
 
 	case "mv", "cp", "install", "ln", "rsync":
+		if i := slices.Index(args, "-t"); i >= 0 && i+1 < len(args) && program != "rsync" {
+			target = args[i+1]
+			sources = operandsOf(slices.Concat(args[:i], args[i+2:]))
+		}
 		if program == "mv" {
 			u.removed = append(u.removed, sources...)
 		}
@@ -98,8 +151,12 @@ func (u *fileUses) addCommand(program string, args []string) {
 			return
 		}
 		u.written = append(u.written, target)
-		for _, source := range sources { // the target may be a directory
-			u.written = append(u.written, path.Join(target, path.Base(source)))
+
+		// The target may be a directory. A glob does not show which files arrive there.
+		for _, source := range sources {
+			if name := path.Base(source); !strings.ContainsAny(name, "*?[") {
+				u.written = append(u.written, path.Join(target, name))
+			}
 		}
 
 	case "dd":
@@ -140,7 +197,7 @@ var (
 	shellQuotes     = strings.NewReplacer(`'`, "", `"`, "", `\`, "")
 )
 
-// splitCommands returns the words of each simple command of a shell script, without quotes.
+// splitCommands returns the words of each simple command of a shell script, without quotes. A parenthesis is a command too.
 func splitCommands(script string) (commands [][]string) {
 	var words []string
 	var operator string // the redirection whose file is the next word
@@ -150,6 +207,9 @@ func splitCommands(script string) (commands [][]string) {
 		case token == "\\\n" || token[0] == '#':
 		case strings.Contains(";&|()\n`", token):
 			commands = append(commands, words)
+			if token == "(" || token == ")" {
+				commands = append(commands, []string{token})
+			}
 			words = nil
 			operator = ""
 		case strings.HasPrefix(symbol, "<") || strings.HasPrefix(symbol, ">"):

@@ -96,7 +96,7 @@ func (h *Host) checkOriginalIsMounted(vmName, path, takeOver string) error {
 func (v *vm) checkInnerShares(assignment *logv1.Assignment, disk *importedDisk) error {
 	outer := disk.volume.TakeOver
 	for _, inner := range bootspec.InnerSources(bootspec.ImportOf(assignment.Spec, disk.volume.Disk)) {
-		if _, err := v.h.checkLocation(assignment.Name, inner); err != nil {
+		if err := v.h.checkOriginalIsMounted(assignment.Name, inner, assignment.TakeOver); err != nil {
 			return err
 		}
 

@@ -156,6 +156,31 @@ func TestTakeOverWaitsForAShareWithoutFiles(t *testing.T) {
 	}
 }
 
+// The outer share has files, so only the inner one shows that its dataset is missing.
+func TestTakeOverDoesNotImportAnInnerShareWithoutFiles(t *testing.T) {
+	outer := withoutLinks(t.TempDir())
+	inner := outer + "/keys"
+	if err := os.Mkdir(inner, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	a := flakeWith(&blixardv1.MicrovmConfig{Volumes: []*blixardv1.MicrovmVolume{{
+		Image: "feed.img", Origin: &blixardv1.MicrovmMount{Source: outer}, InnerShares: []*blixardv1.MicrovmMount{{Source: inner}},
+	}}})
+	a.TakeOver = "/var/lib/microvms/web"
+	v := &vm{h: &Host{paths: layout{state: t.TempDir()}}}
+	disk := &importedDisk{volume: &logv1.DesiredVolume{Disk: "feed.img", TakeOver: outer}, path: outer}
+
+	if err := v.checkInnerShares(a, disk); err == nil || !strings.Contains(err.Error(), "has no files") {
+		t.Errorf("the check of an empty inner share has ended with %v", err)
+	}
+	if err := os.WriteFile(inner+"/key", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := v.checkInnerShares(a, disk); err != nil {
+		t.Errorf("an inner share with a file is refused: %v", err)
+	}
+}
+
 func TestBareMountPointIsNotSavedRestoredOrImported(t *testing.T) {
 	t.Parallel()
 	if !testtier.HasOwnMounts(t) {

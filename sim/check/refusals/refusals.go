@@ -60,7 +60,7 @@ var partlyPredicted = []*text.Template{
 	text.RecoverNeedless, text.RecoverPartial, text.RecoverWithoutCopy, text.RequestIDExpired, text.SecretInUse,
 	text.ServiceIsPrivileged, text.SnapshotInUse, text.SnapshotLacksDisk, text.SpecVolumeNotFound, text.StartDoesNotFit,
 	text.UpdateDoesNotFit, text.VMStillDeleting, text.VolumeDeleting, text.VolumeLost, text.VolumeMoving, text.VolumeWritten,
-	text.VolumesApart, text.VMMoveIsEnding, text.VMLeaving, text.DiskIsNotScratch,
+	text.VolumesApart, text.VMMoveIsEnding, text.VMLeaving,
 	text.ImportMountPointTaken, text.ImportReplacedByVolume, text.ImportSuperseded, text.ImportUnderWay,
 }
 

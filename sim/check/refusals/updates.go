@@ -122,9 +122,15 @@ func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 	}
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))
 
-	becomesScratch := func(v *logv1.ClusterVolume) bool {
-		hasData := v.Owner == vm.Uid && v.IsCreated() && !v.IsReplaced()
-		return hasData && slices.Contains(spec.GetScratchVolumes(), v.Disk) && !slices.Contains(vm.Spec.ScratchVolumes, v.Disk)
+	isNewScratch := func(image string) bool {
+		return slices.Contains(spec.GetScratchVolumes(), image) && !slices.Contains(vm.Spec.ScratchVolumes, image)
 	}
-	p.must(text.DiskIsNotScratch, p.anyVolume(becomesScratch))
+	losesData := p.anyVolume(func(v *logv1.ClusterVolume) bool {
+		return v.Owner == vm.Uid && v.IsCreated() && !v.IsReplaced() && isNewScratch(v.Disk)
+	})
+
+	// No rule describes the other places in which the image of a new scratch volume may have data.
+	if losesData || !slices.ContainsFunc(spec.GetScratchVolumes(), isNewScratch) {
+		p.must(text.DiskIsNotScratch, losesData)
+	}
 }

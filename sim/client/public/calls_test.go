@@ -17,7 +17,7 @@ import (
 var withoutCall = map[string]string{
 	"the checker sends it itself":    "BatchCreateVMs",
 	"it replaces the node":           "CreateCluster JoinCluster RejoinCluster",
-	"it calls a host":                "AdoptOrphanedDisk DeleteOrphanedDisk SignalVM WriteVMConsole UnblockService",
+	"it calls a host":                "AcceptShare AdoptOrphanedDisk DeleteOrphanedDisk SignalVM WriteVMConsole UnblockService",
 	"it needs the keyring or restic": "EnableBackups GetRecoverySheet GetProjectFiles EnsureHostKey ReplaceAuthority",
 }
 

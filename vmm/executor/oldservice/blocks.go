@@ -50,6 +50,14 @@ func (b *Blocks) Claim(ctx context.Context, block *blixardv1.BlockedService) err
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	records, err := b.readRecords()
+	if err != nil {
+		return err
+	}
+	if r, isBlocked := records[bootspec.OriginalService(block.Directory)]; isBlocked && r.ClusterID != b.clusterID {
+		return b.refuseForeign(r)
+	}
+
 	units, err := b.apply(ctx, b.recordFor(block))
 	if err != nil {
 		return err
@@ -57,8 +65,16 @@ func (b *Blocks) Claim(ctx context.Context, block *blixardv1.BlockedService) err
 	return checkAllOff(block.Directory, units)
 }
 
+// refuseForeign returns the error for the block of a cluster that the host has left. Only a user can know whether its VM
+// still runs. The pattern must not match the units of a VM whose name only ends like this one.
+func (b *Blocks) refuseForeign(r record) error {
+	instance := bootspec.OriginalInstance(r.Directory)
+	return fmt.Errorf("%s was blocked for the VM %s of another cluster, where it may still run; if it can't run any more, delete %s, %s and %s",
+		bootspec.OriginalService(r.Directory), r.VM, b.fileOf(r), b.dropInOf("microvm*@"+instance+".service"), b.dropInOf("install-microvm-"+instance+".service"))
+}
+
 // Keep creates or repairs the wanted blocks, and returns the state of all. An existing block keeps its VM, because a late
-// request must not undo a claim. Only the block of another cluster gets the new one.
+// request must not undo a claim, and because the VM of another cluster may still run.
 func (b *Blocks) Keep(ctx context.Context, wanted []*blixardv1.BlockedService) (list []*blixardv1.BlockedService, _ error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,7 +87,7 @@ func (b *Blocks) Keep(ctx context.Context, wanted []*blixardv1.BlockedService) (
 	for _, block := range wanted {
 		service := bootspec.OriginalService(block.Directory)
 		isWanted[service] = true
-		if records[service].ClusterID != b.clusterID {
+		if _, isBlocked := records[service]; !isBlocked {
 			records[service] = b.recordFor(block)
 		}
 	}
@@ -117,8 +133,7 @@ func (b *Blocks) Lift(ctx context.Context, service, uid string) error {
 	case !isBlocked: // an earlier request has lifted it
 		return nil
 	case r.ClusterID != b.clusterID:
-		return fmt.Errorf("%s was blocked for the VM %s of another cluster; if that VM can't run any more, delete %s and the files %s in %s",
-			service, r.VM, b.fileOf(r), "*microvm*"+bootspec.OriginalInstance(r.Directory)+".service.d/"+dropInName, b.dropInDir)
+		return b.refuseForeign(r)
 	case r.UID != uid:
 		return fmt.Errorf("the VM %s has just taken %s over", r.VM, service)
 	}

@@ -208,3 +208,27 @@ func TestNameStaysTextInTheFilesOfABlock(t *testing.T) {
 		t.Errorf("got %v with the drop-in %s (%v)", block, text, err)
 	}
 }
+
+func TestBlockOfAnotherClusterIsClaimedOnlyAfterItsFilesAreDeleted(t *testing.T) {
+	r := newRig(t)
+	r.succeeds(r.Claim(t.Context(), mailOf("1-7")))
+	r.succeeds(r.Claim(t.Context(), &blixardv1.BlockedService{Directory: "/var/lib/microvms/webmail", Vm: "webmail", VmUid: "1-8"}))
+	r.clusterID = "another"
+
+	_, err := r.Keep(t.Context(), []*blixardv1.BlockedService{mailOf("1-2")})
+	r.succeeds(err)
+	refusal := r.Claim(t.Context(), mailOf("1-3"))
+	r.fails(refusal, "of another cluster")
+
+	_, patterns, _ := strings.Cut(refusal.Error(), ", delete ")
+	for pattern := range strings.SplitSeq(strings.Replace(patterns, " and ", ", ", 1), ", ") {
+		files, _ := filepath.Glob(pattern)
+		for _, file := range files {
+			r.succeeds(os.Remove(file))
+		}
+	}
+	if left, _ := filepath.Glob(r.dropInOf("*")); len(left) != len(unitPrefixes) {
+		t.Errorf("want only the drop-ins of webmail, and these are left: %q", left)
+	}
+	r.succeeds(r.Claim(t.Context(), mailOf("1-3")))
+}

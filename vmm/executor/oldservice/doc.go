@@ -15,6 +15,7 @@
 //  1. A take-over copies and starts only after it has blocked the units, and has then found them inactive. With the
 //     other order, a timer could start the service between the check and the block.
 //  2. A block is lifted only if no VM of the cluster could run beside the service, and no take-over has claimed it since.
+//  3. A cluster neither claims nor lifts the block of another one, whose VM may run on a host that it doesn't know.
 //
 // Suppose that mail was taken over as the VM with the uid 1-7, and was deleted. For 'node unblock', a server first reads the
 // block, which names 1-7. It then finds no such VM in the current state (cluster.State.CheckUnblock), and sends Lift with

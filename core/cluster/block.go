@@ -12,8 +12,8 @@ import (
 // The host of a take-over blocks the old service by itself, and keeps that block without the cluster
 // (vmm/executor/oldservice). The state only decides when a block may be lifted, and where one is missing.
 
-// blockingClusterVersion is supported by each host that blocks. The cluster need not have it, because nothing is stored.
-const blockingClusterVersion = 2
+// BlockingClusterVersion is supported by each host that blocks. The cluster need not have it, because nothing is stored.
+const BlockingClusterVersion = 2
 
 // CheckUnblock returns a refusal if an instance of a VM could run beside a service of microvm.nix, such as microvm@mail.
 // The state must be current, and read after the block.

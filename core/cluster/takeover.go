@@ -32,7 +32,7 @@ func (s *State) planTakeOver(vm *logv1.VM, own []*logv1.ClusterVolume, takeOver 
 	if node.Host == nil {
 		return refuseField("take_over.node", text.TargetNotHost, takeOver.Node)
 	}
-	if node.MaxClusterVersion < blockingClusterVersion {
+	if node.MaxClusterVersion < BlockingClusterVersion {
 		return refuseField("take_over.node", text.TakeOverOnOldHost, node.Name)
 	}
 	if refusal := s.checkDiskSpace(node, s.ownDisksMiB(vm.Spec)+bootspec.ScratchMiB(vm.Spec)); refusal != nil {

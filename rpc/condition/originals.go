@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/hostapi"
@@ -75,25 +76,44 @@ func (o *Originals) poll(ctx context.Context, view *cluster.State) {
 		calls.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, blockTimeout)
 			defer cancel()
-			answer, err := o.Hosts.KeepBlocks(ctx, view.Node(id), blocks)
+			host := view.Node(id)
+			answer, err := o.Hosts.KeepBlocks(ctx, host, blocks)
 
 			o.mu.Lock()
 			defer o.mu.Unlock()
-			next[id] = o.latest[id]
 			if err == nil {
 				next[id] = selectWanted(answer, blocks)
+			} else {
+				next[id] = stateAfterError(host, o.latest[id], blocks, err)
 			}
-			return err
+			return nil
 		})
 	}
-	_ = calls.Wait() // a host that is down has an alert of its own, and an older one is asked again after its upgrade
+	_ = calls.Wait() // no call returns an error
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.latest = next
 }
 
+// stateAfterError returns the state of the wanted blocks after a failed call. A host that is down has an alert of its own,
+// and an older one is asked again after its upgrade. With any other error, nobody keeps the blocks.
+func stateAfterError(host *logv1.Node, last, wanted []*blixardv1.BlockedService, err error) []*blixardv1.BlockedService {
+	detail, _ := apierr.Refused(err)
+	isUnanswered := detail == nil || detail.Code == logv1.ErrorCode_ERROR_CODE_NO_QUORUM
+	if isUnanswered || host.MaxClusterVersion < cluster.BlockingClusterVersion {
+		return last
+	}
+
+	selectWanted(last, wanted) // a service that was active still counts
+	for _, block := range wanted {
+		block.Ineffective = "the host can't check the block: " + detail.Message
+	}
+	return wanted
+}
+
 // selectWanted returns the blocks of a host's answer that were asked for. So a host can raise no alert about another VM.
+// It copies their state into wanted.
 func selectWanted(answer, wanted []*blixardv1.BlockedService) (selected []*blixardv1.BlockedService) {
 	for _, block := range wanted {
 		i := slices.IndexFunc(answer, func(found *blixardv1.BlockedService) bool { return found.Service == block.Service })

@@ -60,8 +60,11 @@ func (c *Client) LiftBlock(ctx context.Context, host *logv1.Node, block *blixard
 
 // blockError is callError, except that the refusal of a host is not an internal error.
 func blockError(host *logv1.Node, err error) error {
-	if connect.IsWireError(err) {
-		return apierr.FailedPrecondition(callError(host, err).Error(), "")
+	switch {
+	case !connect.IsWireError(err):
+		return callError(host, err)
+	case connect.CodeOf(err) == connect.CodeUnavailable: // its daemon is starting or stopping
+		return apierr.Unavailable(callError(host, err).Error(), "")
 	}
-	return callError(host, err)
+	return apierr.FailedPrecondition(callError(host, err).Error(), "")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // blockDir has the blocks of microvm.nix's services, in the data directory. The module services.blixard names it too. It is
@@ -13,6 +14,9 @@ const blockDir = "blocked"
 // KeepBlocks implements hostapi.Blocks.
 func (l localHost) KeepBlocks(ctx context.Context, wanted []*blixardv1.BlockedService) ([]*blixardv1.BlockedService, error) {
 	host, err := l.executor()
+	if err != nil && l.daemon.cfg.IsHost() { // passes by itself, so it must raise no alert
+		return nil, apierr.Unavailable("the node is not running", "")
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -35,12 +35,20 @@ const (
 	maxAllowPaths = 64
 	// maxNice is the highest nice value of Linux.
 	maxNice = 19
+	// nixStore is a directory that all users can read.
+	nixStore = "/nix/store"
 )
 
 // Validate returns a usage error for the first invalid setting of a configuration that has its defaults.
 func (c *Config) Validate() error {
 	if err := c.validateValues(); err != nil {
 		return err
+	}
+	if c.Listen == NoPort && c.Advertise != "" {
+		return failure.Usagef("advertise %q needs a port: set listen, too", c.Advertise)
+	}
+	if c.Advertise == "" && c.listensOnAllAddresses() {
+		return failure.Usagef("listen %q means all addresses of this machine: set --advertise HOST:PORT to the one that other nodes use", c.Listen)
 	}
 	if c.Nix.Path != "" && nixsyntax.FindParser(c.Nix.Path, nil) == nil {
 		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, "+
@@ -49,7 +57,7 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// validateValues is the part of Validate that doesn't look at this machine.
+// validateValues is the part of Validate that checks each setting by itself, and doesn't look at this machine.
 func (c *Config) validateValues() error {
 	if !nodeName.MatchString(c.Name) {
 		return failure.Usagef("name %q: use 1 to 63 characters a-z, 0-9 and -, with a letter or digit at both ends; --name sets it", c.Name)
@@ -97,17 +105,11 @@ func (c *Config) validateValues() error {
 }
 
 func (c *Config) validateAddresses() error {
-	if c.Listen == NoPort && c.Advertise != "" {
-		return failure.Usagef("advertise %q needs a port: set listen, too", c.Advertise)
-	}
 	if err := validateHostPort("listen", c.Listen); err != nil {
 		return err
 	}
 	if err := validateHostPort("advertise", c.Advertise); err != nil {
 		return err
-	}
-	if c.Advertise == "" && c.listensOnAllAddresses() {
-		return failure.Usagef("listen %q means all addresses of this machine: set --advertise HOST:PORT to the one that other nodes use", c.Listen)
 	}
 
 	for _, server := range c.Servers {
@@ -143,7 +145,7 @@ func validateInvitationFile(path string) error {
 		return nil
 	case !filepath.IsAbs(path) || mtls.HasToken(path):
 		return failure.Usagef("invitation_file: want the absolute path of a file, and not the invitation itself")
-	case hostfs.IsWithin(filepath.Clean(path), "/nix/store"):
+	case hostfs.IsWithin(filepath.Clean(path), nixStore):
 		return failure.Usagef("invitation_file: all users can read the Nix store; revoke that invitation, and provide another one as a secret")
 	}
 	return nil

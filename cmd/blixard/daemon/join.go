@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -83,7 +84,7 @@ func (d *daemon) hasJoinedWith(invitation *mtls.Token) bool {
 func (d *daemon) checkAndEnrol(ctx context.Context, joining api.Joining) (*logv1.AddMemberResponse, error) {
 	servers := joining.Invitation.Addresses
 	if client.IsLoopback(d.self.Address) && !client.IsLoopback(servers[0]) {
-		return nil, failedPrecondition("the servers can't reach this node at "+d.self.Address, d.addressAdvice())
+		return nil, unreached("the servers can't reach this node at "+d.self.Address, d.addressAdvice())
 	}
 	target, err := d.checkConnections(ctx, servers, d.tls.WithToken(joining.Invitation))
 	if err != nil {
@@ -177,6 +178,16 @@ func (d *daemon) requestAdmission(ctx context.Context, joining api.Joining) (*lo
 	return admission, nil
 }
 
+// unreachedError is the refusal for a failed connection between this node and a server. Its advice is for a command, so
+// selfJoin replaces it.
+type unreachedError struct{ error }
+
+func (e unreachedError) Unwrap() error { return e.error }
+
+func unreached(message, advice string) error {
+	return unreachedError{failedPrecondition(message, advice)}
+}
+
 // notAdmitted returns why a server did not admit this node. The code is never UNAVAILABLE for a failed
 // connection, which would mean that this node could not be asked.
 func notAdmitted(server string, err error) error {
@@ -187,9 +198,12 @@ func notAdmitted(server string, err error) error {
 	what := "cannot ask " + server + " to admit this node: "
 	if isCertificateError(err) {
 		explained := failure.AsFailure(err)
-		return failedPrecondition(what+explained.Error(), explained.Next)
+		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired { // a wrong clock
+			return failedPrecondition(what+explained.Error(), explained.Next)
+		}
+		return unreached(what+explained.Error(), explained.Next)
 	}
-	return failedPrecondition(what+backend.DescribeDial(err),
+	return unreached(what+backend.DescribeDial(err),
 		"check that a server runs there, and allow TCP from this machine to port "+portOf(server)+" of the servers; then repeat the command")
 }
 
@@ -263,7 +277,7 @@ func isCertificateError(err error) bool {
 
 // notReached returns the error for a server that can't connect to this node.
 func (d *daemon) notReached(answer *logv1.CheckAdmissionResponse) error {
-	return failedPrecondition(fmt.Sprintf("the server %s can't connect to this node at %s: %s", answer.Server, d.self.Address, answer.Failure),
+	return unreached(fmt.Sprintf("the server %s can't connect to this node at %s: %s", answer.Server, d.self.Address, answer.Failure),
 		"allow TCP and UDP from the other nodes to port "+portOf(d.self.Address)+" of this machine, and repeat the command; "+
 			"if they reach it at another address, "+d.addressAdvice())
 }

@@ -66,7 +66,8 @@ func ReadConfig(path string, cfg *Config) error {
 }
 
 // CheckConfig returns the first mistake in a configuration file. The result doesn't depend on the files or users of this
-// machine, so that a build can check the file of another one.
+// machine, so that a build can check the file of another one. Flags and the environment may complete the file, so each
+// setting is checked by itself.
 func CheckConfig(path string) error {
 	cfg := &Config{Name: "any", DataDir: SystemDataDir, RunDir: "/run/blixard"}
 	if err := ReadConfig(path, cfg); err != nil {

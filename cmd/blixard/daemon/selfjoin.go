@@ -160,7 +160,11 @@ func (j *selfJoin) handleFailure(err error) {
 		j.refuse(detail.Message, inviteAgain)
 	case text.JoinedUnderOtherName.Name:
 		j.refuse(detail.Message, detail.Advice)
-	case "": // the error is this node's own, and its advice is for a command
+	case "": // the error is this node's own
+		if _, isUnreached := errors.AsType[unreachedError](err); !isUnreached && detail.Advice != "" {
+			j.reportWait(detail.Message, detail.Advice)
+			return
+		}
 		j.reportWait(detail.Message, "check that a server runs, and that it and this machine can reach each other's port "+
 			"(the setting advertise chooses this node's address); if the cluster has other servers or another CA by now, "+inviteAgain)
 	default:
@@ -205,6 +209,9 @@ func (j *selfJoin) publish(message, next string) bool {
 func readInvitation(path string) (*mtls.Token, error) {
 	const maxBytes = 64 << 10
 
+	if err := checkNotInStore(path, nixStore); err != nil {
+		return nil, err
+	}
 	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a named pipe would block
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("the invitation_file %s does not exist", path)
@@ -223,6 +230,16 @@ func readInvitation(path string) (*mtls.Token, error) {
 		return nil, fmt.Errorf("the invitation_file %s has no invitation: %w", path, err)
 	}
 	return invitation, nil
+}
+
+// checkNotInStore refuses an invitation to which links lead into the Nix store, as those of environment.etc do.
+func checkNotInStore(path, store string) error {
+	target, _ := filepath.EvalSymlinks(path) // the caller reports a file that it can't open
+	if target == "" || !hostfs.IsWithin(target, store) {
+		return nil
+	}
+	return fmt.Errorf("the invitation_file %s is a link into the Nix store, which all users can read; "+
+		"revoke that invitation, and provide another one as a secret", path)
 }
 
 // ownFiles has patterns for the files that the data directory can have before the node has ever been in a cluster.

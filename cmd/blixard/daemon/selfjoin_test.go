@@ -1,13 +1,16 @@
 package daemon
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -104,10 +107,49 @@ func TestRefusedJoinAlwaysHasANextStep(t *testing.T) {
 	}
 }
 
+func TestOwnAdviceIsReplacedOnlyForAFailedConnection(t *testing.T) {
+	for want, err := range map[string]error{
+		failure.ClockAdvice:     checkClock(&logv1.CheckAdmissionResponse{}, time.Now()),
+		"the setting advertise": notAdmitted("n1:7946", syscall.ECONNREFUSED),
+	} {
+		d := &daemon{cfg: &Config{Name: "n2"}, log: slog.New(slog.DiscardHandler)}
+		(&selfJoin{d: d}).handleFailure(err)
+		if got := d.joinProblem.Load().GetAdvice(); !strings.Contains(got, want) {
+			t.Errorf("the advice is %q, want %q", got, want)
+		}
+	}
+}
+
+func TestLinkMayLeadThroughTheStoreButNotIntoIt(t *testing.T) {
+	store, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	etc := t.TempDir()
+	err = errors.Join(
+		os.WriteFile(store+"/text", []byte(testInvitation), 0o444),
+		os.Symlink(store+"/text", etc+"/public"),
+		os.Symlink(writeTempFile(t, testInvitation), store+"/link"),
+		os.Symlink(store+"/link", etc+"/secret"),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if checkNotInStore(etc+"/public", store) == nil {
+		t.Error("a link to a file in the store is accepted")
+	}
+	if err := checkNotInStore(etc+"/secret", store); err != nil {
+		t.Errorf("a secret outside of the store is refused: %v", err)
+	}
+}
+
 func TestCheckConfig(t *testing.T) {
 	for _, c := range []struct{ name, content, wantError string }{
 		{"programs and users of another machine", "vm_users = 'nobody-here'\n[nix]\npath = '/missing/bin/nix'", ""},
 		{"a BOM and CRLF", "\ufeffname = 'n1'\r\ninvitation_file = '/run/secrets/missing'\r\n", ""},
+		{"an advertise that the environment may add", "listen = '0.0.0.0:7946'", ""},
+		{"a listen that the environment may replace", "listen = 'none'\nadvertise = 'n1:7946'", ""},
 		{"a misspelt name", "advertize = 'n1:7946'", "unknown key advertize"},
 		{"a misspelt name in a section", "[nix]\njob = 2", "unknown key nix.job"},
 		{"a wrong type", "guest_nice = 'five'", "line 1"},

@@ -14,6 +14,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -41,6 +42,10 @@ func (l Location) join(name string) Location {
 	return l
 }
 
+// privateTmp matches the directory that systemd's PrivateTmp puts in place of /tmp or /var/tmp. Each start of the service
+// gives it another name, so it counts as the directory that it replaces.
+var privateTmp = regexp.MustCompile(`/systemd-private-[^/]+/tmp(/|$)`)
+
 // ofMount returns the location that a mount shows at its mount point.
 func ofMount(mount procfile.Mount) Location {
 	root := Location{Type: mount.Type, Path: strings.TrimSuffix(mount.Root, "//deleted")}
@@ -51,6 +56,7 @@ func ofMount(mount procfile.Mount) Location {
 		_, export, _ := strings.Cut(mount.Source, ":/")
 		root.Path = filepath.Join("/", export, root.Path)
 	}
+	root.Path = filepath.Clean(privateTmp.ReplaceAllLiteralString(root.Path, "/"))
 	return root
 }
 

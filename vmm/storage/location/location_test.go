@@ -123,3 +123,16 @@ func TestDatasetDiffersFromItsMountPoint(t *testing.T) {
 		t.Errorf("both are %v", bare)
 	}
 }
+
+func TestPrivateTmpCountsAsTheDirectoryThatItReplaces(t *testing.T) {
+	const private = "/systemd-private-0f3a-blixard.service-Xq81Zk/tmp"
+	for root, want := range map[string]string{
+		"/var/tmp" + private:     "/var/tmp",
+		"/tmp" + private + "/db": "/tmp/db",
+		private:                  "/", // /tmp is a file system of its own
+	} {
+		if got := ofMount(procfile.Mount{Type: "ext4", Root: root}).Path; got != want {
+			t.Errorf("%s counts as %s, want %s", root, got, want)
+		}
+	}
+}

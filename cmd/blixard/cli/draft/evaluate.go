@@ -195,7 +195,10 @@ func evaluateBatch(cli *cmdclient.Client, flake *Flake, drafts []*VM) error {
 
 		earlier := d.Spec.GetFlake().InterfaceChanges
 		d.Spec.Source = vm.Spec.Source
-		AttachInterfaces(d.Spec, earlier)
+		removed := AttachInterfaces(d.Spec, earlier)
+		if err := keepPortsAndAliases(d.Name, d.Spec, removed); err != nil {
+			return err
+		}
 		d.Flake = flake
 		d.FlakeVM = vm
 		d.evaluated = proto.CloneOf(d.Spec.GetFlake())

@@ -97,3 +97,42 @@ func TestMoveOfATapThatAnOlderNodeHasEvaluatedAsksForTheUpgrade(t *testing.T) {
 		t.Errorf("with a move: %v", err)
 	}
 }
+
+func TestRemovedInterfaceDoesNotLoseItsPortsAndAliases(t *testing.T) {
+	moved := &blixardv1.InterfaceChanges{MovedTaps: []*blixardv1.MovedTap{{Tap: "vm-a", Network: "inner", Mac: "02:00:00:00:06:01"}}}
+	ingress := &blixardv1.InterfaceChanges{Ingress: &blixardv1.IngressInterface{Mac: "02:00:00:00:00:09"}}
+	ports := []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}
+	aliases := []string{"www"}
+
+	for name, c := range map[string]struct {
+		earlier, now *blixardv1.InterfaceChanges
+		ports        []*blixardv1.PortForward
+		aliases      []string
+		want         string
+	}{
+		"a move replaces the interface for domains": {ingress, moved, ports, aliases, "inner 1 [www];"},
+		"a return with domains":                     {moved, ingress, ports, aliases, "default 1 [www];"},
+		"a return with a port":                      {moved, nil, ports, nil, "refused"},
+		"a return with an alias":                    {moved, nil, nil, aliases, "refused"},
+		"a return with neither":                     {moved, nil, nil, nil, ""},
+	} {
+		flake := &blixardv1.Flake{InterfaceChanges: c.earlier}
+		spec := &blixardv1.VMSpec{
+			Source:     &blixardv1.VMSpec_Flake{Flake: flake},
+			Interfaces: []*blixardv1.Interface{{Ports: c.ports, Aliases: c.aliases}},
+		}
+		AttachInterfaces(spec, nil)
+
+		flake.InterfaceChanges = c.now
+		var got strings.Builder
+		if err := keepPortsAndAliases("app", spec, AttachInterfaces(spec, c.earlier)); err != nil {
+			got.WriteString("refused")
+		}
+		for _, nic := range spec.Interfaces {
+			fmt.Fprintf(&got, "%s %d %v;", nic.GetNetwork(), len(nic.Ports), nic.Aliases)
+		}
+		if got.String() != c.want {
+			t.Errorf("%s: got %q, want %q", name, &got, c.want)
+		}
+	}
+}

@@ -71,3 +71,31 @@ func TestCloneOfANixosSpecIsBuiltFromThePinsOfItsSnapshot(t *testing.T) {
 		t.Error("the clone has the runner, and so the machine id, of the original")
 	}
 }
+
+func TestCloneWithAMovedTapNeedsTheAddressesOfItsOriginal(t *testing.T) {
+	const mac = "02:00:00:00:06:01"
+	s := networkScene(t, "10.9.0.0/24")
+	moved := &blixardv1.MovedTap{Tap: "vm-db", Network: "lan", Address: "10.9.0.7", Mac: mac}
+	spec := flakeListing("var.img")
+	spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("lan"), Address: moved.Address, Mac: mac}}
+	spec.GetFlake().InterfaceChanges = &blixardv1.InterfaceChanges{MovedTaps: []*blixardv1.MovedTap{moved}}
+	s.runVM("db", spec)
+	s.takeSnapshot("before", "db")
+	s.refuse(&logv1.CloneSnapshotOp{Name: "before", Vm: "twin"}, codePrecondition, text.CloneOfMovedTap, "before", "db", "vm-db")
+
+	s.deleteAndAck("db")
+	twin := s.accept(&logv1.CloneSnapshotOp{Name: "before", Vm: "twin"}).GetVm()
+	wantEqual(t, twin.Spec.Interfaces[0].Mac, mac)
+	wantEqual(t, s.addressOf("twin", 0), moved.Address)
+}
+
+func TestCloneLosesTheInterfaceForItsDomains(t *testing.T) {
+	const mac = "02:00:00:00:00:09"
+	spec := flakeListing("var.img")
+	spec.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(vmspec.DefaultNetwork), Mac: mac}}
+	spec.GetFlake().InterfaceChanges = &blixardv1.InterfaceChanges{Ingress: &blixardv1.IngressInterface{Mac: mac}}
+
+	vmspec.DropIdentity(spec)
+	wantEqual(t, len(spec.Interfaces), 0)
+	wantEqual(t, spec.GetFlake().InterfaceChanges == nil, true)
+}

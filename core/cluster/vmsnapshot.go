@@ -586,6 +586,10 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	if op.Memory && vmspec.NixBuilt(snapshot.Spec) {
 		return refuse(code, text.NixCloneWithMemory, snapshot.Name)
 	}
+	moved := snapshot.Spec.GetFlake().GetInterfaceChanges().GetMovedTaps()
+	if len(moved) > 0 && tx.VM(snapshot.Vm).GetUid() == snapshot.VmUid {
+		return refuse(code, text.CloneOfMovedTap, snapshot.Name, snapshot.Vm, moved[0].Tap)
+	}
 
 	spec := clone(snapshot.Spec)
 	adaptNixClone(spec, snapshot.Vm)

@@ -205,7 +205,12 @@ func (p *plan) noteDropped(vm *plannedVM) {
 // adaptInterfaces gives a spec the interfaces of the original's effective spec, without their addresses and ports.
 func (p *plan) adaptInterfaces(spec *blixardv1.VMSpec, original *logv1.VM) {
 	spec.Interfaces = nil
+	vmspec.DropIngressInterface(spec)
 	for _, old := range original.Spec.Interfaces {
+		if vmspec.IsIngressInterface(original.Spec, old) {
+			continue
+		}
+
 		nic := proto.CloneOf(old)
 		nic.Address = ""
 		nic.Mac = ""

@@ -2,6 +2,7 @@ package refusals
 
 import (
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -137,12 +138,17 @@ func (p *prediction) revertedSpec(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
 
 func (p *prediction) clone(op *logv1.CloneSnapshotOp) {
 	spec := &blixardv1.VMSpec{}
-	if saved := p.usedSnapshot(op.Name, op.Memory).GetSpec(); saved != nil {
+	snapshot := p.usedSnapshot(op.Name, op.Memory)
+	if saved := snapshot.GetSpec(); saved != nil {
 		spec = proto.CloneOf(saved)
 	}
 	p.must(text.NixCloneWithMemory, op.Memory && vmspec.NixBuilt(spec))
 
-	// A clone has neither the addresses nor the ports of its original.
+	changes := spec.GetFlake().GetInterfaceChanges()
+	p.must(text.CloneOfMovedTap, len(changes.GetMovedTaps()) > 0 && p.VM(snapshot.GetVm()).GetUid() == snapshot.GetVmUid())
+	vmspec.DropIngressInterface(spec)
+
+	// A clone has neither the addresses nor the ports of its original, except the addresses of a moved tap.
 	for i, nic := range spec.Interfaces {
 		if nic.GetUser() != nil || nic.GetTap() != nil {
 			nic.Mac = ""
@@ -153,6 +159,11 @@ func (p *prediction) clone(op *logv1.CloneSnapshotOp) {
 		isBridged := p.Network(nic.GetNetwork()).GetSpec().GetBridge() != ""
 		p.must(text.CloneSharesAddresses, op.Memory && isBridged)
 		spec.Interfaces[i] = &blixardv1.Interface{Kind: blixardv1.OnNetwork(nic.GetNetwork())}
+		hasSameMAC := func(moved *blixardv1.MovedTap) bool { return nic.Mac != "" && strings.EqualFold(moved.Mac, nic.Mac) }
+		if slices.ContainsFunc(changes.GetMovedTaps(), hasSameMAC) {
+			spec.Interfaces[i].Address = nic.Address
+			spec.Interfaces[i].Mac = nic.Mac
+		}
 	}
 
 	spec.Volumes = nil // a clone gets new ones

@@ -785,7 +785,7 @@ type FlakeSummary struct {
 	Ignored []string `protobuf:"bytes,6,rep,name=ignored,proto3" json:"ignored,omitempty"`
 	// Only for a flake without VMs: the names of its packages that are runners of microvm.nix.
 	Runners []string `protobuf:"bytes,7,rep,name=runners,proto3" json:"runners,omitempty"`
-	// Set if the request has host_queries, unless a node of 0.1.0 has evaluated the flake.
+	// Set if the request has host_queries. A node of 0.1.0 refuses such a request.
 	HostReport    *HostReport `protobuf:"bytes,2141,opt,name=host_report,json=hostReport,proto3" json:"host_report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -478,6 +479,12 @@ func (l *Loss) EmptiedDisks(name string) (disks []string) {
 
 // Ties returns all that ties a VM of the forecast to its host.
 func (l *Loss) Ties(name string) []*blixardv1.HostTie { return l.before.Ties(l.before.VM(name)) }
+
+// InternalInterfaces returns the taps and bridges of a VM whose networks exist only inside of one host, as its last deploy has found.
+func (l *Loss) InternalInterfaces(name string) []string {
+	vm := l.before.VM(name)
+	return vmspec.InternalInterfaces(vm.GetSpec(), vm.GetTags().GetAnnotations())
+}
 
 // lacksImage reports whether only lost nodes have a file that a VM boots from.
 func (l *Loss) lacksImage(vm *logv1.VM) bool {

@@ -48,7 +48,8 @@ var (
 )
 
 const adviceOnInterface = "give the hosts in that network any label ('blixard node label HOST net=lan'), " +
-	"and require it (--require net=lan, or the flake's blixard.vms.NAME.require)"
+	"and require it (--require net=lan, or the flake's blixard.vms.NAME.require)" +
+	"; if no other host can be in that network, replace a flake's tap with --move-tap TAP=NETWORK"
 
 // adviceOnImport has the VM as its first argument.
 const adviceOnImport = "'blixard vm unshare %[1]s' copies the data of an existing VM into disks"

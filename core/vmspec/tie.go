@@ -2,6 +2,7 @@ package vmspec
 
 import (
 	"cmp"
+	"encoding/json"
 	"path"
 	"slices"
 	"strings"
@@ -112,6 +113,19 @@ func OwnInterfaces(spec *blixardv1.VMSpec) (names []string) {
 		}
 	}
 	return names
+}
+
+// InternalInterfaces returns the OwnInterfaces whose networks exist only inside of a NixOS host, according to the record of a deploy.
+// No decision of the cluster depends on them.
+func InternalInterfaces(spec *blixardv1.VMSpec, annotations map[string]string) []string {
+	own := OwnInterfaces(spec)
+	var record struct {
+		InternalNetworks []string `json:"internalNetworks"`
+	}
+	if len(own) == 0 || json.Unmarshal([]byte(annotations[RecordAnnotation]), &record) != nil {
+		return nil
+	}
+	return slices.DeleteFunc(own, func(name string) bool { return !slices.Contains(record.InternalNetworks, name) })
 }
 
 func deviceTies(spec *blixardv1.VMSpec) (ties []*blixardv1.HostTie) {

@@ -71,6 +71,9 @@ func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss
 		if vm.Fate == rehearse.RestartsEmpty {
 			converted.Message = describeEmptied(forecast.EmptiedDisks(vm.Name))
 		}
+		if vm.Fate == rehearse.Restarts || vm.Fate == rehearse.RestartsEmpty {
+			addInternalTies(converted, forecast.InternalInterfaces(vm.Name))
+		}
 		if vm.Delay != 0 {
 			converted.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))
 		}
@@ -102,6 +105,27 @@ func addTies(vm *blixardv1.LossVM, ties []*blixardv1.HostTie) {
 	if vm.Reason != string(rehearse.OnlyDirectory) && slices.ContainsFunc(ties, isNews) {
 		vm.Message = "tied to the host by " + vmspec.DescribeTies(ties)
 	}
+}
+
+// addInternalTies marks a VM that starts elsewhere without the networks of some interfaces. The loss still counts as
+// survived, because the hosts may have equal networks on purpose, and nothing could then end the alert.
+func addInternalTies(vm *blixardv1.LossVM, interfaces []string) {
+	if len(interfaces) == 0 {
+		return
+	}
+
+	for _, name := range interfaces {
+		tie := vmspec.NewTie(vmspec.TieInterface, name)
+		tie.Vm = vm.Vm
+		tie.Advice = "--move-tap TAP=NETWORK moves to a network that spans the hosts"
+		vm.Ties = append(vm.Ties, tie)
+	}
+
+	clause := vm.Vm + " would lack the network of " + strings.Join(interfaces, ", ") + ", which exists only inside of its NixOS host; see --move-tap"
+	if vm.Message != "" {
+		vm.Message += "; "
+	}
+	vm.Message += clause
 }
 
 // ForecastGroup returns the moves and the host losses for the group of a request, whose changes a rehearsal has tried.

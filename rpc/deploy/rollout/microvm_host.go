@@ -133,21 +133,9 @@ func isInterface(tie *blixardv1.HostTie) bool { return vmspec.KindOfTie(tie) == 
 // adviseMove returns the steps to a network that spans the hosts. They also cover the taps of all that are in the same network.
 // lastSteps returns how the user applies the flags.
 func (n internalNetwork) adviseMove(all []internalNetwork, existing []*blixardv1.Network, lastSteps func(flags string) []string) string {
-	name := n.Link
-	if vmspec.ValidateName(name) != nil || named(existing, name) != nil {
-		name = "guests"
-	}
-	for i := 2; named(existing, name) != nil; i++ {
-		name = fmt.Sprint("guests-", i)
-	}
-
 	var steps []string
-	hasSubnet := func(other *blixardv1.Network) bool {
-		return n.Subnet != "" && other.Spec.GetCidr() == n.Subnet && other.Spec.GetBridge() == ""
-	}
-	if replacement := find(existing, hasSubnet); replacement != nil {
-		name = replacement.Name
-	} else {
+	name := n.nameAfterMove(all, existing)
+	if named(existing, name) == nil {
 		// The cluster refuses a range in which a host has an address.
 		create := advice.Blixard("network", "create", name, cmp.Or(n.Subnet, "SUBNET"), "--gateway", n.usableGateway())
 		steps = []string{"stop its guests", "remove " + cmp.Or(n.Gateway, "its address") + " from " + n.host, "run " + create.Quoted()}
@@ -155,13 +143,52 @@ func (n internalNetwork) adviseMove(all []internalNetwork, existing []*blixardv1
 
 	var flags []string
 	for _, other := range all {
-		if other.host == n.host && other.Link == n.Link && other.Subnet == n.Subnet {
+		if other.isSame(n) {
 			addOnce(&flags, "--move-tap %s", advice.Word(other.Tap+"="+name))
 		}
 	}
 	steps = append(steps, lastSteps(strings.Join(flags, " "))...)
 	return fmt.Sprintf("%s exists only inside of %s, so no other host can have this network. For one that spans the hosts, %s",
 		describeNetwork(n.TapNetwork), n.host, listNames(steps))
+}
+
+// isSame reports whether two taps lead into one network.
+func (n internalNetwork) isSame(other internalNetwork) bool {
+	return other.host == n.host && other.Link == n.Link && other.Subnet == n.Subnet
+}
+
+// nameAfterMove returns the name of the network that replaces n. The user also follows the advice for the networks that precede
+// n in all, so their names are taken.
+func (n internalNetwork) nameAfterMove(all []internalNetwork, existing []*blixardv1.Network) string {
+	networks := slices.Clone(existing)
+	for i, other := range all {
+		if other.isSame(n) {
+			break
+		}
+		if !slices.ContainsFunc(all[:i], other.isSame) {
+			networks = append(networks, &blixardv1.Network{Name: other.nameAmong(networks), Spec: &blixardv1.NetworkSpec{Cidr: other.Subnet}})
+		}
+	}
+	return n.nameAmong(networks)
+}
+
+// nameAmong returns the name of the network that has the subnet of n, or else a free name.
+func (n internalNetwork) nameAmong(networks []*blixardv1.Network) string {
+	hasSubnet := func(other *blixardv1.Network) bool {
+		return n.Subnet != "" && other.Spec.GetCidr() == n.Subnet && other.Spec.GetBridge() == ""
+	}
+	if replacement := find(networks, hasSubnet); replacement != nil {
+		return replacement.Name
+	}
+
+	name := n.Link
+	if vmspec.ValidateName(name) != nil || named(networks, name) != nil {
+		name = "guests"
+	}
+	for i := 2; named(networks, name) != nil; i++ {
+		name = fmt.Sprint("guests-", i)
+	}
+	return name
 }
 
 // usableGateway returns the gateway for the new network. The host of routed taps may have the first address of the range, which

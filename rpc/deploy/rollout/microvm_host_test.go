@@ -155,3 +155,32 @@ func TestAdviceForAMoveFitsTheNetworksAndTheVM(t *testing.T) {
 	c.store(shop(app))
 	wantInNotes(t, notesOfSurvivor(c.plan(shop(app), Options{})), "start the VMs that you have stopped")
 }
+
+func TestNetworksWithOneBridgeNameGetDifferentNames(t *testing.T) {
+	onBridge := func(host, tap, subnet string) internalNetwork {
+		return internalNetwork{TapNetwork: &blixardv1.TapNetwork{Tap: tap, Link: "br0", Subnet: subnet}, host: host}
+	}
+	all := []internalNetwork{
+		onBridge("rack", "vm-a", "10.1.0.0/24"),
+		onBridge("tower", "vm-b", "10.2.0.0/24"),
+		onBridge("rack", "vm-c", "10.1.0.0/24"),
+		onBridge("attic", "vm-d", "10.3.0.0/24"),
+		onBridge("cellar", "vm-e", "10.2.0.0/24"), // the cluster has only one network with a range
+	}
+
+	lastSteps := func(flags string) []string { return []string{flags} }
+	for i, name := range []string{"br0", "guests", "br0", "guests-2", "guests"} {
+		wantInNotes(t, all[i].adviseMove(all, nil, lastSteps), "create "+name+" "+all[i].Subnet, all[i].Tap+"="+name)
+	}
+}
+
+func TestRehearsalsCanReadTheInternalNetworksOfARecord(t *testing.T) {
+	annotations := Record{InternalNetworks: []string{"vm-app", "vm-moved"}}.annotate(nil)
+	spec := labelledGuest(nil).Spec
+	if got := vmspec.InternalInterfaces(spec, annotations); strings.Join(got, " ") != "vm-app" {
+		t.Errorf("with the record: got %q, want vm-app", got)
+	}
+	if got := vmspec.InternalInterfaces(spec, nil); len(got) > 0 {
+		t.Errorf("without a record: got %q", got)
+	}
+}

@@ -256,7 +256,7 @@ func excessNotes(losses ...*blixardv1.Loss) (notes []string) {
 
 // survivalText returns a sentence without a period about the losses that the cluster would survive.
 func survivalText(survived []*blixardv1.Loss) string {
-	var names, waiting, oneOffs []string
+	var names, waiting, oneOffs, cutOff []string
 	for _, loss := range survived {
 		names = append(names, loss.Name)
 		for _, vm := range loss.Vms {
@@ -265,6 +265,8 @@ func survivalText(survived []*blixardv1.Loss) string {
 				oneOffs = append(oneOffs, vm.Vm)
 			case vm.Outcome == blixardv1.LossOutcome_LOSS_OUTCOME_WAITS:
 				waiting = append(waiting, vm.Vm)
+			case vm.Target != "" && len(vm.Ties) > 0:
+				cutOff = append(cutOff, vm.Vm)
 			}
 		}
 	}
@@ -279,6 +281,9 @@ func survivalText(survived []*blixardv1.Loss) string {
 	}
 	if len(oneOffs) > 0 {
 		text += "; these one-offs would end: " + abbreviateNames(oneOffs)
+	}
+	if len(cutOff) > 0 {
+		text += "; these would lack a network that exists only inside of their host (see --move-tap): " + abbreviateNames(cutOff)
 	}
 	return text
 }

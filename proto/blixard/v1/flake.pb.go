@@ -890,7 +890,8 @@ type GuestInterface struct {
 	// For a tap or a macvtap, the name of the host's interface.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// One of tap, macvtap, bridge and user.
-	Type          string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	// The address of the guest's network card, such as 02:00:00:00:00:01.
 	Mac           string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

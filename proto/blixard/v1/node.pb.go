@@ -2453,7 +2453,8 @@ type LossVM struct {
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason as a clause for people.
 	Message string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
-	// With the reasons OneCopy, OnlyDirectory and Share: all that ties the VM to its host.
+	// With the reasons OneCopy, OnlyDirectory and Share: all that ties the VM to its host. For a VM that restarts: its
+	// interfaces whose networks exist only inside of that host.
 	Ties          []*HostTie `protobuf:"bytes,8,rep,name=ties,proto3" json:"ties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -71,6 +71,18 @@ func TestPlanOfMovedTaps(t *testing.T) {
 	c.Fails(failure.ExitError, []string{"blixard.networks.inner.subnet does not exist"}, plan(`blixard.networks.inner.subnet = "x";`+app)...)
 }
 
+func TestPlanAcceptsDomainsBesideATap(t *testing.T) {
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	plan := func(options string) []string {
+		outputs := `blixard.vms.app = { domains = [ "app.example.org" ]; ` + options + ` };`
+		return []string{"deploy", "--dry-run", c.projectFlake(outputs + guestWithTap("app", macOfApp, "", "192.0.2.20/24"))}
+	}
+
+	c.mustPrint([]string{"app new", "is attached to the interface vm-app"}, plan("")...)
+	c.Fails(failure.ExitConflict, []string{"the ingress can't reach app"}, plan(`interfaces = [ { network = "none"; } ];`)...)
+}
+
 func TestMovedTapFollowsTheFlakeAndReturns(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()

@@ -20,6 +20,7 @@ const (
 	WithinRights  = "no right is exceeded"
 	RightsGranted = "a right is not denied"
 	SpentOnce     = "an invitation admits one key"
+	NamedOnce     = "an invitation with names admits only those, and each once"
 	EndsInTime    = "a token ends at the time that is shown, and no later than its creator"
 	OnlyMembers   = "what is removed or unknown does not act"
 	OnlyRestorer  = "only the restoring user acts before the review"
@@ -95,7 +96,7 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 	case *logv1.ReviewAccessOp:
 		m.awaitsReview = false
 	case *logv1.AddNodeOp, *logv1.ReadmitOp:
-		delete(m.tokens, cmd.Credential.GetToken())
+		m.onAdmission(before, cmd, resp.GetNode())
 	case *logv1.SetRoleOp:
 		m.setUser(before, op.Name, m.users[op.Name].GetKey(), op.Role)
 	case *logv1.DeleteUserOp:
@@ -125,10 +126,50 @@ func (m *rightsModel) onNewToken(cmd *logv1.Command, resp *logv1.Response, wallT
 		Kind:       op.Kind,
 		Name:       op.Name,
 		Role:       op.Role,
+		NodeNames:  slices.Clone(op.NodeNames),
 		Creator:    cmd.Principal,
 		Deadline:   deadline,
 		ExpireTime: created.GetExpireTime(),
 	}
+}
+
+// onAdmission checks the name of an admitted node, and spends that name and an invitation without names.
+func (m *rightsModel) onAdmission(before newest.Records, cmd *logv1.Command, node *logv1.Node) {
+	member := memberWithKey(before, cmd.Credential.GetKey())
+	if member != nil && node.Id != member.Id {
+		m.w.FailRun(SpentOnce, "the key of the member %s is admitted again, as %s", member.Name, node.Name)
+	}
+	if member != nil && cmd.GetAddNode() != nil { // a repetition spends nothing
+		return
+	}
+
+	invitation := m.token(cmd.Credential.GetToken())
+	if len(invitation.GetNodeNames()) == 0 {
+		delete(m.tokens, cmd.Credential.GetToken())
+	} else if member == nil && !slices.Contains(invitation.NodeNames, node.Name) {
+		m.w.FailRun(NamedOnce, "%s is admitted with an invitation that is open only for %v", node.Name, invitation.NodeNames)
+	}
+
+	for hash, t := range m.tokens { // any order: each token changes alone
+		if !slices.Contains(t.NodeNames, node.Name) {
+			continue
+		}
+		t.NodeNames = slices.DeleteFunc(t.NodeNames, func(name string) bool { return name == node.Name })
+		if len(t.NodeNames) == 0 {
+			delete(m.tokens, hash)
+		}
+	}
+}
+
+// memberWithKey returns the node with a key, or nil if there is none or it was removed as lost.
+func memberWithKey(records newest.Records, key string) (member *logv1.Node) {
+	newest.Any(records, func(n *logv1.Node) bool {
+		if key != "" && n.Key == key && !n.Lost {
+			member = n
+		}
+		return member != nil
+	})
+	return member
 }
 
 // onNewKeys checks that the last evicted server can't have the new keys of the cluster.
@@ -144,7 +185,8 @@ func (m *rightsModel) onNewKeys(op *logv1.SetAuthorityOp) {
 	}
 }
 
-// onRemoval revokes all tokens if a server is evicted, because a server has seen them all.
+// onRemoval revokes all tokens if a server is evicted, because a server has seen them all. Any machine may have
+// the invitations with names.
 func (m *rightsModel) onRemoval(before newest.Records, op *logv1.RemoveNodeOp, revision uint64) {
 	node := before.NodeByName(op.Name)
 	wasServer := node.GetServerSince() != 0
@@ -155,6 +197,9 @@ func (m *rightsModel) onRemoval(before newest.Records, op *logv1.RemoveNodeOp, r
 		m.evicted = node.Id
 		m.evictedAt = revision
 		clear(m.tokens)
+	}
+	if op.Evict && op.Lost {
+		maps.DeleteFunc(m.tokens, func(_ string, t *logv1.Token) bool { return len(t.NodeNames) > 0 })
 	}
 }
 
@@ -237,6 +282,14 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 		return
 	}
 
+	// A member whose admission has got no answer must be able to repeat it, whatever has become of its invitation.
+	if op == "add_node" && credential.LocalUser == "" && memberWithKey(before, credential.Key) != nil {
+		if isDenial(err) || err.GetReason() == text.NameNotInvited.Name {
+			m.w.FailRun(RightsGranted, "%s can't repeat its join: %v", credential.Key, err)
+		}
+		return
+	}
+
 	if token := m.token(credential.Token); token != nil && wallTime > nanos(token.ExpireTime) {
 		if !isDenial(err) {
 			m.w.FailRun(EndsInTime, "%s is allowed at the wall time %d with %v", op, wallTime, token)
@@ -252,6 +305,8 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 			m.w.FailRun(SpentOnce, "%s is admitted with %q, which is not an open invitation for it", credential.Key, credential.Token)
 		case isOpen && isDenied:
 			m.w.FailRun(RightsGranted, "%s is denied with the open invitation %q", op, credential.Token)
+		case err.GetReason() == text.NameNotInvited.Name && slices.Contains(m.token(credential.Token).GetNodeNames(), err.Args[0]):
+			m.w.FailRun(RightsGranted, "%s is refused, although the invitation %q is open for that name", err.Args[0], credential.Token)
 		}
 		return
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 
@@ -16,10 +17,11 @@ import (
 
 // secrets are the credentials that intruders try.
 type secrets struct {
-	tokens []*logv1.Token // as the admin has requested them
-	logins []*logv1.User  // that have succeeded
-	spent  string         // the newest invitation with which a machine has joined
-	unused string         // an invitation that intruders learn only after a restore
+	tokens  []*logv1.Token // as the admin has requested them
+	logins  []*logv1.User  // that have succeeded
+	spent   string         // the newest invitation with which a machine has joined
+	spentBy string         // the name of that machine
+	unused  string         // an invitation that intruders learn only after a restore
 }
 
 func accessOperation(cmd *logv1.Command) *Operation {
@@ -28,31 +30,6 @@ func accessOperation(cmd *logv1.Command) *Operation {
 
 // tokenLifetimeMs is the lifetime of the invitations that must not expire in a run.
 const tokenLifetimeMs = 3_600_000
-
-// invite creates an invitation for the operator's machine.
-func (o *Operator) invite(then func(hash string)) {
-	if o.m.Server {
-		o.inviteAs(logv1.NodeRole_NODE_ROLE_SERVER, then)
-	} else {
-		o.inviteAs(logv1.NodeRole_NODE_ROLE_HOST, then)
-	}
-}
-
-func (o *Operator) inviteAs(role logv1.NodeRole, then func(hash string)) {
-	token := &logv1.CreateTokenOp{
-		Hash:       o.w.UniqueName("token"),
-		Kind:       logv1.TokenKind_TOKEN_KIND_NODE,
-		NodeRole:   role,
-		LifetimeMs: tokenLifetimeMs,
-	}
-	o.RunOp(accessOperation(commandOf(token)), func(op *Operation) {
-		if !op.succeeded() {
-			o.inviteAs(role, then)
-			return
-		}
-		then(token.Hash)
-	})
-}
 
 // CreateUnusedInvitation creates an invitation that is still open in a later backup.
 func (p *Pool) CreateUnusedInvitation() {
@@ -207,7 +184,8 @@ func (c *client) drawIntrusion() *logv1.Command {
 		cmd.Credential = &logv1.Credential{Key: c.w.UniqueName("key"), Token: token}
 		return cmd
 	case 2:
-		cmd := commandOf(&logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, MaxClusterVersion: cluster.MaxClusterVersion})
+		name := cmp.Or(secrets.spentBy, "intruder") // its invitation may still be open for other names
+		cmd := commandOf(&logv1.AddNodeOp{Name: name, AnyName: true, Address: "intruder", Host: true, MaxClusterVersion: cluster.MaxClusterVersion})
 		cmd.Credential = &logv1.Credential{Key: c.w.UniqueName("key"), Token: chance.Pick(r, token, secrets.spent)}
 		return cmd
 	}

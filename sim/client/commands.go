@@ -212,6 +212,9 @@ func (c *client) addNodeCommand(op *Operation) *logv1.Command {
 	if m == nil {
 		m = c.w.ByName(op.Name)
 	}
+	if op.nodeKey == "" {
+		op.nodeKey = m.NewKey()
+	}
 
 	node := &logv1.AddNodeOp{
 		Name:              op.Name,
@@ -220,7 +223,7 @@ func (c *client) addNodeCommand(op *Operation) *logv1.Command {
 		Host:              m.Host,
 		MaxClusterVersion: m.MaxClusterVersion,
 		AnyName:           op.anyName,
-		Key:               m.NewKey(),
+		Key:               op.nodeKey,
 		Routes:            []string{m.LANAddress() + "/32"},
 	}
 	cmd := commandOf(node)

@@ -101,6 +101,7 @@ type Operation struct {
 	Key        string         // principal and request id of a mutation
 	Condition  Condition
 	invitation string // of AddNode: the hash of its token
+	nodeKey    string // of AddNode: the machine's key; empty for a new one
 
 	// The result.
 	Error    *logv1.Error

@@ -71,20 +71,23 @@ func (o *Operator) RunOp(op *Operation, then func(*Operation)) {
 func (o *Operator) JoinFresh() { o.JoinAs(o.freshName()) }
 
 func (o *Operator) freshName() string {
-	m := o.m
-	name := m.Name
-	m.NamesUsed++
-	if m.NamesUsed > 1 {
-		name = fmt.Sprintf("%s-%d", m.Name, m.NamesUsed)
+	o.m.NamesUsed++
+	return nthName(o.m, o.m.NamesUsed)
+}
+
+// nthName returns the name under which a machine joins for the nth time.
+func nthName(m *world.Machine, n int) string {
+	if n == 1 {
+		return m.Name
 	}
-	return name
+	return fmt.Sprintf("%s-%d", m.Name, n)
 }
 
 // JoinAs adds the machine to the cluster under a name, and starts its daemon.
 func (o *Operator) JoinAs(name string) {
 	o.m.EndEarlierInstances(func() {
 		if o.workload.Intruders {
-			o.invite(func(invitation string) { o.joinWith(name, invitation) })
+			o.findInvitation(name, func(invitation string) { o.joinWith(name, invitation) })
 		} else {
 			o.joinWith(name, "")
 		}
@@ -92,11 +95,27 @@ func (o *Operator) JoinAs(name string) {
 }
 
 func (o *Operator) joinWith(name, invitation string) {
+	o.requestAdmission(&Operation{Verb: AddNode, Name: name, Machine: o.m, invitation: invitation, anyName: o.rand.IntN(2) == 0})
+}
+
+// requestAdmission runs an operation with the verb AddNode, and continues until the machine has joined.
+func (o *Operator) requestAdmission(add *Operation) {
 	m := o.m
-	add := &Operation{Verb: AddNode, Name: name, Machine: m, invitation: invitation, anyName: o.rand.IntN(2) == 0}
+	name := add.Name
+	invitation := add.invitation
+	isRepeat := add.nodeKey != ""
+
+	// A daemon that has missed the answer asks again with the same key, and with the invitation that it may have spent.
+	mayRepeat := invitation != "" && !isRepeat
+	repeatAs := func(name string) {
+		o.w.CountEvent("RepeatedJoin")
+		o.requestAdmission(&Operation{Verb: AddNode, Name: name, Machine: m, invitation: invitation, anyName: add.anyName, nodeKey: add.nodeKey})
+	}
 
 	o.RunOp(add, func(op *Operation) {
 		switch {
+		case op.succeeded() && mayRepeat && o.rand.IntN(3) == 0: // the daemon has crashed before it has stored the answer
+			repeatAs(op.Node.GetName())
 		case op.succeeded():
 			m.NodeName = op.Node.GetName()
 			if err := m.JoinCluster(op.Node, o.w.ServerList()); err != nil {
@@ -104,10 +123,15 @@ func (o *Operator) joinWith(name, invitation string) {
 			}
 			o.w.CountEvent("Joined")
 			o.pool.secrets.spent = invitation
+			o.pool.secrets.spentBy = m.NodeName
 			o.EndTask()
-		case op.Unknown: // the node may have been added, with an unknown id
+		case op.Unknown && mayRepeat:
+			repeatAs(name)
+		case op.Unknown, isRepeat: // the node may have been added, with an unknown id
 			o.RemoveNode(name, untilRemoved, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
 		case op.Error.Reason == text.TokenInvalid.Name: // new keys or an eviction have revoked the invitation
+			o.RunAfter(time.Second, func() { o.JoinAs(name) })
+		case op.Error.Reason == text.NameNotInvited.Name: // another machine has joined under that name
 			o.RunAfter(time.Second, func() { o.JoinAs(name) })
 		case op.Error.Reason == text.TokenExpired.Name: // the clock of the leader has jumped
 			o.RunAfter(time.Second, func() { o.JoinAs(name) })

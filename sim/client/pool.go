@@ -26,17 +26,18 @@ type Pool struct {
 	// LongestOwnLeaseMs is the longest lease in any spec.
 	LongestOwnLeaseMs uint32
 
-	clients   []*client // by their number in a transcript
-	all       []*client // also those without a number
-	admin     *client   // founds the cluster, and runs the operations of Do
-	restorer  *client   // finishes a restore
-	operators map[*world.Machine]*Operator
-	known     knownVMs
-	secrets   secrets
-	grants    grants
-	accounts  []string // the users of the random clients; nil: clients have no credentials
-	answers   answers
-	ahead     map[string][]uint64 // by user: the revisions that it has sent before the cluster had reached them
+	clients     []*client // by their number in a transcript
+	all         []*client // also those without a number
+	admin       *client   // founds the cluster, and runs the operations of Do
+	restorer    *client   // finishes a restore
+	operators   map[*world.Machine]*Operator
+	known       knownVMs
+	secrets     secrets
+	invitations invitations
+	grants      grants
+	accounts    []string // the users of the random clients; nil: clients have no credentials
+	answers     answers
+	ahead       map[string][]uint64 // by user: the revisions that it has sent before the cluster had reached them
 
 	isCleaning bool
 }

@@ -46,7 +46,7 @@ func (o *Operator) RejoinCluster() { o.m.LeaveOldCluster(o.requestReadmission) }
 
 func (o *Operator) requestReadmission() {
 	if o.w.Newest.Nodes[o.m.ID] == nil {
-		o.invite(o.readmitWith)
+		o.invite(o.m.NodeName, o.readmitWith)
 		return
 	}
 	o.readmitWith("")

@@ -45,5 +45,5 @@ func (o *Operator) joinWhenAbsent(server uint64, deadline int64) {
 	}
 
 	o.m.Server = true // the cluster decides
-	o.inviteAs(logv1.NodeRole_NODE_ROLE_UNSPECIFIED, func(invitation string) { o.joinWith(o.freshName(), invitation) })
+	o.inviteAs(logv1.NodeRole_NODE_ROLE_UNSPECIFIED, nil, func(invitation string) { o.joinWith(o.freshName(), invitation) })
 }

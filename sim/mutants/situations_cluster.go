@@ -30,6 +30,7 @@ var clusterSituations = []Situation{
 	reaches(routerReturnsWithoutQuorum, sim.Config{}, "networks: a host without a lease takes a floating address"),
 	reaches(acceptClaimedAddress, twoHosts, "networks: an admin accepts a new address of a node"),
 	reaches(twoServersLeave, sim.Config{Seed: 2, Servers: 5}, "access: a former server presents its old endorsement"),
+	reaches(hostsShareInvitation, sim.Config{Spares: 3}, "access: a machine joins under a name that its invitation lacks"),
 }
 
 // The holder of a floating address is the last machine that is on, and its router is down until the address has expired.

@@ -34,6 +34,7 @@ func (p *prediction) clusterOp(op proto.Message) {
 	case *logv1.CreateTokenOp:
 		isNameTaken := p.anyToken(func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name })
 		p.must(text.TokenNameInUse, op.Kind == logv1.TokenKind_TOKEN_KIND_API && isNameTaken)
+		p.must(text.InvitedNameIsMember, slices.ContainsFunc(op.NodeNames, func(name string) bool { return p.NodeByName(name) != nil }))
 	case *logv1.DeleteTokenOp:
 		exists := p.anyToken(func(t *logv1.Token) bool { return t.Id == op.Id })
 		p.must(text.TokenNotFound, !exists)

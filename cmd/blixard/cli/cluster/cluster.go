@@ -72,7 +72,7 @@ func RequireQuorum(cluster *blixardv1.Cluster) error {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "this node is not in a cluster",
-			Next: "follow the steps in 'blixard cluster status'",
+			Next: "follow the steps in the status above",
 		}
 	}
 	if !cluster.GetStatus().GetQuorum() {

@@ -137,7 +137,11 @@ func (c *client) drawTidiedFlake(shares []string, imports []*blixardv1.ImportedP
 func (c *client) drawImporterVM(name string, shares, reused []string) proto.Message {
 	r := c.choice
 	op := &logv1.CreateVMOp{Name: name, Spec: FlakeWithImports(0, shares), ReuseOriginals: reused}
-	if r.IntN(3) > 0 {
+
+	// A name that was taken over is mostly taken over again, which races with the lifting of its block.
+	service := bootspec.OriginalService(name)
+	wasTakenOver := slices.ContainsFunc(c.w.OldServices, func(old *world.OldService) bool { return old.Name == service })
+	if r.IntN(3) > 0 && (!wasTakenOver || r.IntN(4) == 0) {
 		return op
 	}
 

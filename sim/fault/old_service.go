@@ -27,30 +27,39 @@ func (f OldServiceStarts) inject(w *target) bool {
 	return true
 }
 
-// Unblock runs 'node unblock' for such a service, and then tries to start it. The server's request to the host is under way for Delay.
+// Unblock repeats 'node unblock' for such a service until the cluster accepts it, which is the worst moment, and then
+// tries to start the service. The server's request to the host is under way for Delay.
 type Unblock struct {
 	Service    world.Number
 	Delay, For time.Duration
 }
 
 func (Unblock) draw(d drawer) Fault {
-	return Unblock{d.drawVM(), d.drawBetween(time.Millisecond, 10*time.Second), d.drawDuration()}
+	return Unblock{d.drawVM(), d.drawBetween(time.Millisecond, 5*time.Second), d.drawDuration()}
 }
 
 func (f Unblock) inject(w *target) bool {
 	service := w.someOldService(f.Service)
-	view := w.View()
-	if service == nil || service.BlockedFor == "" || view == nil {
+	if service == nil || service.BlockedFor == "" {
 		return false
+	}
+	f.attempt(w, service)
+	return true
+}
+
+func (f Unblock) attempt(w *target, service *world.OldService) {
+	const pause = 200 * time.Millisecond
+	uid := service.BlockedFor
+	if uid == "" || w.Phase != world.Safety {
+		return
 	}
 
 	// The read is linearizable, so a deposed leader does not answer.
-	if view.Meta().Generation != w.Generation || view.Revision() < w.Newest.Index {
-		return false
-	}
-	uid := service.BlockedFor
-	if view.CheckUnblock(service.Name) != nil {
-		return true
+	view := w.View()
+	isCurrent := view != nil && view.Meta().Generation == w.Generation && view.Revision() >= w.Newest.Index
+	if !isCurrent || view.CheckUnblock(service.Name) != nil {
+		w.RunLater(int64(pause), func() { f.attempt(w, service) })
+		return
 	}
 
 	w.RunLater(int64(f.Delay), func() {
@@ -59,7 +68,6 @@ func (f Unblock) inject(w *target) bool {
 			w.undoAfter(f, f.For, func() { service.IsRunning = false })
 		}
 	})
-	return true
 }
 
 // someOldService selects a service, which may be one whose take-over has not reached its host yet. The result may be nil.

@@ -19,9 +19,6 @@ func unblockWhileHostIsCutOff(s *sim.Story) {
 	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 	requireAnswer(s, &logv1.DeleteVMOp{Name: "mail"}, "")
 	s.Inject(fault.Unblock{Delay: time.Millisecond, For: time.Minute})
-	s.Wait(2 * time.Minute)
-
-	s.Inject(fault.Unblock{Delay: time.Millisecond, For: time.Minute})
-	s.Until("the old service runs again", time.Second, func() bool { return s.OldServices[0].IsRunning })
+	s.Until("the old service runs again", 2*time.Minute, func() bool { return s.OldServices[0].IsRunning })
 	s.Checkers.AwaitConvergence(atRest, "the deletion")
 }

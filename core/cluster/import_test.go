@@ -443,6 +443,22 @@ func TestRestoredImportOutdatesItsOriginalAgain(t *testing.T) {
 	s.refuseWith(&logv1.RollbackVMOp{Name: "db"}, "is out of date")
 }
 
+func TestRestoredVMStaysWithTheOriginalThatItReuses(t *testing.T) {
+	s := importedScene(t)
+	s.deleteAndAck("db")
+
+	shares := []string{etcShare, varShare}
+	vm := &logv1.RestoredVM{
+		Name:           "db",
+		Generation:     &logv1.Generation{Spec: s.withDefaults(dbWithShares()), WrittenSpec: dbWithShares()},
+		ExistingPaths:  shares,
+		ReuseOriginals: shares,
+	}
+	restore := staging{s, s.openSession()}
+	s.accept(restore.inSession(&logv1.RestoreBackupOp{Vms: []*logv1.RestoredVM{vm}}))
+	s.wantVM("db", fields{"ShareNodeId": s.id("n2"), "SeeksPaths": false})
+}
+
 func TestDiskIsNotRestoredDuringItsImport(t *testing.T) {
 	s := dbWithSharesScene(t)
 	s.stopVM("db")

@@ -299,6 +299,9 @@ func (s *State) leadToOriginal(vm, old *logv1.VM, host *logv1.Node, used string)
 		return refuse(code, text.OriginalElsewhere, used, elsewhere.Node, vm.Name)
 	case host == nil && (isReturn || len(vm.Spec.Require) == 0):
 		vm.ShareNodeId = s.NodeByName(elsewhere.Node).GetId()
+		if vm.ShareNodeId != 0 { // after a failed start, a restored VM would otherwise seek the path on other hosts
+			vm.SeeksPaths = false
+		}
 	}
 	return nil
 }

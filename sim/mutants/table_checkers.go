@@ -19,6 +19,10 @@ var checkerBugs = []Mutant{
 		Name: "TokenEndsLate", What: "a token lasts for twice its lifetime",
 		Caught: []string{check.EndsInTime}, Harder: sim.Intruders,
 	},
+	{
+		Name: "InvitationAdmitsAnyName", What: "an invitation with names admits a machine under another name",
+		Caught: []string{check.NamedOnce}, Story: hostsShareInvitation, Config: sim.Config{Spares: 3},
+	},
 	// acknowledged
 	{
 		Name: "LabelsDropped", What: "a stop is acknowledged without the labels that it sets",

@@ -139,7 +139,10 @@ func (m *rightsModel) onAdmission(before newest.Records, cmd *logv1.Command, nod
 	if member != nil && node.Id != member.Id {
 		m.w.FailRun(SpentOnce, "the key of the member %s is admitted again, as %s", member.Name, node.Name)
 	}
-	if member != nil && cmd.GetAddNode() != nil { // a repetition spends nothing
+	if member != nil && cmd.GetAddNode() != nil { // a repetition spends nothing, so it must gain nothing
+		if node.Server != 0 && member.Server == 0 {
+			m.w.FailRun(WithinRights, "the host %s becomes a server by repeating its join", member.Name)
+		}
 		return
 	}
 
@@ -283,11 +286,11 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 	}
 
 	// A member whose admission has got no answer must be able to repeat it, whatever has become of its invitation.
-	if op == "add_node" && credential.LocalUser == "" && memberWithKey(before, credential.Key) != nil {
-		if isDenial(err) || err.GetReason() == text.NameNotInvited.Name {
-			m.w.FailRun(RightsGranted, "%s can't repeat its join: %v", credential.Key, err)
+	if add := cmd.GetAddNode(); add != nil && credential.LocalUser == "" {
+		if member := memberWithKey(before, credential.Key); member != nil {
+			m.checkRepeatedJoin(member, add, err)
+			return
 		}
-		return
 	}
 
 	if token := m.token(credential.Token); token != nil && wallTime > nanos(token.ExpireTime) {
@@ -313,6 +316,15 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 
 	if promise, why := checkRole(before, cmd, m.roleOf(before, credential), err); promise != "" {
 		m.w.FailRun(promise, "%s %s: %v", op, why, cmd)
+	}
+}
+
+// checkRepeatedJoin checks that a member is not refused for its invitation, nor for its own name, key or address.
+func (m *rightsModel) checkRepeatedJoin(member *logv1.Node, op *logv1.AddNodeOp, err *logv1.Error) {
+	asksForOtherName := !op.AnyName && op.Name != member.Name
+	meetsItself := err.GetCode() == logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS && !asksForOtherName
+	if isDenial(err) || err.GetReason() == text.NameNotInvited.Name || meetsItself {
+		m.w.FailRun(RightsGranted, "%s can't repeat its join: %v", member.Name, err)
 	}
 }
 

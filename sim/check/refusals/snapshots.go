@@ -146,7 +146,11 @@ func (p *prediction) clone(op *logv1.CloneSnapshotOp) {
 
 	changes := spec.GetFlake().GetInterfaceChanges()
 	p.must(text.CloneOfMovedTap, len(changes.GetMovedTaps()) > 0 && p.VM(snapshot.GetVm()).GetUid() == snapshot.GetVmUid())
-	vmspec.DropIngressInterface(spec)
+
+	isForDomains := func(nic *blixardv1.Interface) bool {
+		return nic.Mac != "" && strings.EqualFold(nic.Mac, changes.GetIngress().GetMac())
+	}
+	spec.Interfaces = slices.DeleteFunc(spec.Interfaces, isForDomains)
 
 	// A clone has neither the addresses nor the ports of its original, except the addresses of a moved tap.
 	for i, nic := range spec.Interfaces {

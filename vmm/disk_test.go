@@ -61,6 +61,20 @@ func TestStartWithoutItsMountIsRepeatedInSpiteOfThePolicy(t *testing.T) {
 	r.wantNoMoreActions()
 }
 
+func TestStartAfterAWaitHasNoFailures(t *testing.T) {
+	r := builtRig(t)
+	for range 4 {
+		r.finishWith(Start, Done{Err: "not mounted", Missing: []string{"/tank/db"}, AwaitsMount: true})
+		r.wantActions()
+		r.now += mountRetry
+		r.wantActions(Start)
+	}
+	r.wantFailures(4)
+
+	r.finishAction(Start, "")
+	r.wantFailures(0)
+}
+
 func TestOneOffDoesNotWaitForAMount(t *testing.T) {
 	r := builtRig(t)
 	r.Want.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER

@@ -170,6 +170,9 @@ func blamelessRetryAt(now int64, exit *Exit, readyAt int64) int64 {
 	return 0
 }
 
+// isWait reports whether a start was refused only until the host has the VM's data, or has stopped its original.
+func (e *Exit) isWait() bool { return e.Reason == vocab.DiskMissing || e.Reason == vocab.OriginalOn }
+
 // mayRestart reports whether the VM may start again after its newest exit. If the restart policy
 // forbids that, mayRestart sets the final status.
 func (u *Unit) mayRestart() bool {

@@ -173,6 +173,12 @@ func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) 
 
 // finishStart records the result of a Start or a Receive.
 func (u *Unit) finishStart(now int64, d Done) {
+	// The attempts of a wait were not crashes, so the guest begins without a backoff.
+	followsWait := u.lastExit != nil && u.lastExit.isWait() && u.exitedAttempt < u.attempt
+	if followsWait && d.Err == "" {
+		u.failures = 0
+	}
+
 	isReported := u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt
 	if isReported {
 		return // if the attempt has failed, a report will show its exit

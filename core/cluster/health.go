@@ -70,10 +70,12 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 		failure = clone(failure)
 		failure.Time = tx.wallTime()
 		known = failure
-		tx.addEndEvents(node, vm, failure)
+		if !continuesWait(vm.GetStatus(), observed) {
+			tx.addEndEvents(node, vm, failure)
+		}
 	}
 
-	beginsCrashLoop := observed.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops
+	beginsCrashLoop := isCrashLoop(observed.Failures, known) && !isCrashLoop(vm.GetStatus().GetFailures(), vm.GetStatus().GetLastFailure())
 	if vm.Run && beginsCrashLoop {
 		sentence := text.VMCrashLoop
 		if bootspec.IsContainerName(vm.Name) {
@@ -82,6 +84,18 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 		tx.addContainerEvent(vocab.EventVMCrashLoop, vm, node, sentence.With(observed.Failures))
 	}
 	return known
+}
+
+// continuesWait reports whether an observed failure only repeats the wait in a status. The host counts from zero after a
+// start has succeeded or a user has stopped the VM, so each wait has one event.
+func continuesWait(status *logv1.VMStatus, observed *logv1.Observation) bool {
+	before, now := status.GetLastFailure(), observed.LastFailure
+	isSame := before.GetReason() == now.Reason && before.GetMessage() == now.Message
+	return isSame && record.IsWait(vocab.ReasonOf(now)) && status.GetFailures() > 0 && observed.Failures > 1
+}
+
+func isCrashLoop(failures uint32, last *logv1.Failure) bool {
+	return failures >= record.CrashLoops && !record.IsWait(vocab.ReasonOf(last))
 }
 
 // recordKill adds an event if the host has killed another attempt since the status of vm.

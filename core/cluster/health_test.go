@@ -325,3 +325,26 @@ func TestEachKillHasOneEvent(t *testing.T) {
 	s.observe("web", fields{"LastKill": &logv1.Kill{Attempt: 3, GraceMs: 5000}, "Removed": true})
 	s.wantEvent("VMKilled", "web", "ant", text.VMKilledAfterGrace.With(3, "5s"))
 }
+
+func TestWaitAddsOneEventAndIsNotACrashLoop(t *testing.T) {
+	for _, reason := range []string{"DiskMissing", "OriginalOn"} {
+		s := webScene(t, statelessSpec())
+		fail := func(attempt uint32, failures int, message string) {
+			s.observe("web", fields{"Failures": failures, "LastFailure": &logv1.Failure{Attempt: attempt, Reason: reason, Message: message, ExitCode: 1}})
+		}
+		wantFailed := func(attempt int, message string) {
+			s.wantEvents(event{"VMFailed", "web", "ant", text.VMFailed.With(attempt, reason, message)})
+		}
+
+		fail(1, 1, "first")
+		wantFailed(1, "first")
+		fail(3, 3, "first")
+		s.wantEvents()
+		fail(4, 4, "second")
+		wantFailed(4, "second")
+
+		// The VM has run in between.
+		fail(6, 1, "second")
+		wantFailed(6, "second")
+	}
+}

@@ -25,6 +25,12 @@ func FirstLine(text string) string {
 // CrashLoops is the number of failures without a stable run in between that counts as a crash loop.
 const CrashLoops = 3
 
+// IsWait reports whether a VM with this reason fails to start only until its host has its data, or has stopped its original.
+// The host counts such attempts as failures, for its backoff and to end the wait of a command, but they are not crashes.
+func IsWait(reason vocab.VMReason) bool {
+	return reason == vocab.DiskMissing || reason == vocab.OriginalOn
+}
+
 // IsRefusedStart reports whether a VM with this reason has failed because of an obstacle on its host, before its guest ran.
 func IsRefusedStart(reason vocab.VMReason) bool {
 	return slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.OriginalOn, vocab.DiskMissing, vocab.PortTaken}, reason)
@@ -85,7 +91,7 @@ func DescribeStop(status *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedF
 // DescribeCrashLoop returns a message with advice if the VM is in a crash loop, or "".
 func DescribeCrashLoop(vm *logv1.VM) string {
 	st := vm.GetStatus()
-	if st.GetFailures() < CrashLoops || !vm.Run {
+	if st.GetFailures() < CrashLoops || !vm.Run || IsWait(vocab.ReasonOf(st)) {
 		return ""
 	}
 

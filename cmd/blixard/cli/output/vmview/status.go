@@ -106,10 +106,10 @@ func healthText(vm *blixardv1.VM) string {
 	return output.CamelCase(Health(vm).String(), "HEALTH_STATE_")
 }
 
-// isCrashLooping reports whether a VM that should run fails repeatedly. A VM without its disk only waits.
+// isCrashLooping reports whether a VM that should run fails repeatedly. A VM that waits has not crashed.
 func isCrashLooping(vm *blixardv1.VM) bool {
 	status := vm.GetStatus()
-	if !ShouldRun(vm) || vocab.ReasonOf(status) == vocab.DiskMissing {
+	if !ShouldRun(vm) || record.IsWait(vocab.ReasonOf(status)) {
 		return false
 	}
 	return status.GetFailureCount() >= record.CrashLoops

@@ -130,11 +130,11 @@ func (h *Host) checkLocation(vmName, path string) (isKnown bool, _ error) {
 	case err != nil: // as with a FUSE server that has ended
 		return isKnown, fmt.Errorf("%w, so %w", err, errNotMounted)
 	case before.IsWrong && now.Location == before.Location:
-		return isKnown, refuseLocation(vmName, path, "is %s, and the guest has used other files", now.Location)
+		return isKnown, refuseLocation(vmName, path, "does not lead to the files that the guest has used")
 	case isKnown && !before.IsWrong && now.Location != before.Location:
-		return isKnown, refuseLocation(vmName, path, "was %s, and is now %s", before.Location, now.Location)
+		return isKnown, refuseLocation(vmName, path, "no longer leads to the same files (%s)", location.DescribeChange(before.Location, now.Location))
 	case now.Unmounted != "" && now.Unmounted != before.Unmounted:
-		return isKnown, refuseLocation(vmName, path, "is %s, although %s has an entry for %s", now.Location, location.Fstab, now.Unmounted)
+		return isKnown, refuseLocation(vmName, path, "is on %s, although %s has an entry for %s", now.FileSystem(), location.Fstab, now.Unmounted)
 	}
 	return isKnown, nil
 }

@@ -77,7 +77,7 @@ func TestVMWaitsForTheFileSystemOfItsShare(t *testing.T) {
 	d.unmount()
 	r.check(os.WriteFile(d.db+"/stray", nil, 0o644))
 	r.reopenHost()
-	r.wantWait(a, "was /db in ext4, and is now")
+	r.wantWait(a, "no longer leads to the same files")
 
 	d.mount()
 	r.wantStart(a)
@@ -88,7 +88,7 @@ func TestVMWaitsForTheFileSystemOfItsShare(t *testing.T) {
 
 	// The guest has written to the other directory since.
 	d.mount()
-	r.wantWait(a, "is now /db in ext4")
+	r.wantWait(a, "no longer leads to the same files")
 }
 
 func TestImageIsNotTakenFromABareMountPoint(t *testing.T) {
@@ -106,7 +106,7 @@ func TestImageIsNotTakenFromABareMountPoint(t *testing.T) {
 
 	d.unmount()
 	r.check(os.WriteFile(image, make([]byte, 1<<20), 0o644))
-	r.wantWait(a, "was /db/a.img in ext4")
+	r.wantWait(a, "no longer leads to the same files")
 }
 
 func TestFirstStartWaitsForAnEntryOfFstab(t *testing.T) {
@@ -200,7 +200,7 @@ func TestBareMountPointIsNotSavedRestoredOrImported(t *testing.T) {
 		"a restore":                  r.h.InspectShare(t.Context(), &hostv1.InspectShareRequest{Share: share, ForRestore: true}).Obstacle,
 		"an import":                  fmt.Sprint(importErr),
 	} {
-		if !strings.Contains(obstacle, "was /db in ext4") {
+		if !strings.Contains(obstacle, "no longer leads to the same files") {
 			t.Errorf("%s has the obstacle %q", name, obstacle)
 		}
 	}

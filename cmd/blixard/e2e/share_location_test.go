@@ -39,9 +39,9 @@ func TestVMWithoutItsDatasetWaitsUntilItIsMountedOrAccepted(t *testing.T) {
 	t.Log("without the dataset, the VM waits, and its backup lacks the share")
 	c.Must("vm", "stop", "db")
 	unmount()
-	refusal := []string{"was /db in ext4", "blixard vm accept-share db " + tank + "/db"}
+	refusal := []string{"no longer leads to the same files", "blixard vm accept-share db " + tank + "/db"}
 	c.Fails(failure.ExitError, refusal, "vm", "start", "db")
-	if r := c.Run("backup", "create", "db"); r.code == 0 || !strings.Contains(r.out+r.err, "was /db in ext4") {
+	if r := c.Run("backup", "create", "db"); r.code == 0 || !strings.Contains(r.out+r.err, "no longer leads to the same files") {
 		t.Errorf("the backup does not report the share: %v", r)
 	}
 

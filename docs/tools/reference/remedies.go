@@ -15,7 +15,8 @@ var remedies = []struct{ reasons, advice string }{
 	{"Paused", "Resume it with `blixard unpause NAME`."},
 	{"NoHostFits", "`blixard vm explain NAME` shows what each host is short of. Free that, or [add a machine](../guides/add-a-machine.md)."},
 	{"NoHostCan", "`blixard vm explain NAME` shows what rules out each host. Change the VM or a host."},
-	{"DiskMissing ShareMissing", "`blixard vm explain NAME` names what is missing. Bring it back, for example [from the trash](../guides/volumes.md#get-a-deleted-volume-back), or [restore a backup](../guides/backups.md)."},
+	{"DiskMissing", "`blixard vm explain NAME` names what is missing. Bring it back, for example [from the trash](../guides/volumes.md#get-a-deleted-volume-back), or [restore a backup](../guides/backups.md). For [a share without its file system](../spec/volumes.md#a-share-without-its-file-system), mount that, or run `blixard vm accept-share NAME PATH` if you have moved the data."},
+	{"ShareMissing", "`blixard vm explain NAME` names what is missing. Bring it back, for example [from the trash](../guides/volumes.md#get-a-deleted-volume-back), or [restore a backup](../guides/backups.md)."},
 	{"RestoreUnconfirmed DisksSearched DisksRestoring", "Continue [the recovery](../guides/disaster-recovery.md) with `blixard cluster restore`."},
 
 	{"HostSilent Suspended NoLease Lapsed NodeNoLease", "Check the host and its network. `blixard cluster status` shows whether the servers have a quorum."},

@@ -34,7 +34,19 @@ type Location struct {
 }
 
 func (l Location) String() string {
-	return strings.TrimSpace(l.Path + " in " + l.Type + " " + l.Dataset)
+	return l.Path + " in " + l.FileSystem()
+}
+
+// FileSystem returns the type of the file system, with the dataset if it has one.
+func (l Location) FileSystem() string { return strings.TrimSpace(l.Type + " " + l.Dataset) }
+
+// DescribeChange returns a clause about a path whose location has changed. The paths inside of a file system are hard to
+// read, so the clause has them only if nothing else differs.
+func DescribeChange(before, now Location) string {
+	if before.FileSystem() != now.FileSystem() {
+		return fmt.Sprintf("it was on %s, and is now on %s", before.FileSystem(), now.FileSystem())
+	}
+	return fmt.Sprintf("counted from the root of its %s file system, it was %s, and is now %s", now.FileSystem(), before.Path, now.Path)
 }
 
 func (l Location) join(name string) Location {

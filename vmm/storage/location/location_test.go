@@ -136,3 +136,15 @@ func TestPrivateTmpCountsAsTheDirectoryThatItReplaces(t *testing.T) {
 		}
 	}
 }
+
+func TestChangeNamesInnerPathsOnlyIfNothingElseDiffers(t *testing.T) {
+	now := Location{Type: "ext4", Path: "/tank/db"}
+	for before, want := range map[Location]string{
+		{Type: "zfs", Dataset: "tank/db", Path: "/"}: "it was on zfs tank/db, and is now on ext4",
+		{Type: "ext4", Path: "/db"}:                  "counted from the root of its ext4 file system, it was /db, and is now /tank/db",
+	} {
+		if got := DescribeChange(before, now); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

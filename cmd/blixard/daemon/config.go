@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -166,7 +167,7 @@ func ParseConfig(content []byte, cfg *Config) error {
 		var problems []string
 		for _, keyErr := range unknown.Errors {
 			line, _ := keyErr.Position()
-			problems = append(problems, fmt.Sprintf("line %d: unknown key %s", line, strings.Join(keyErr.Key(), ".")))
+			problems = append(problems, fmt.Sprintf("line %d: unknown key %s%s", line, strings.Join(keyErr.Key(), "."), suggestSetting(keyErr.Key())))
 		}
 		return errors.New(strings.Join(problems, "; "))
 	}
@@ -175,7 +176,48 @@ func ParseConfig(content []byte, cfg *Config) error {
 		line, column := syntax.Position()
 		return fmt.Errorf("line %d, column %d: %s", line, column, strings.TrimPrefix(syntax.Error(), "toml: "))
 	}
+
+	// A line that is appended to a file belongs to its last section. Other settings are older, so files may have such labels.
+	if _, isLabel := cfg.Labels["invitation_file"]; isLabel {
+		return errors.New("invitation_file is a setting, not a label: move it from [labels] to " + topOfFile)
+	}
 	return err
+}
+
+const topOfFile = "the top, above the first section"
+
+// suggestSetting returns a remark with the setting that an unknown key most likely means, or "".
+func suggestSetting(key toml.Key) string {
+	var names []string
+	sectionsOf := map[string][]string{}
+	var collect func(section string, settings reflect.Type)
+	collect = func(section string, settings reflect.Type) {
+		for field := range settings.Fields() {
+			name := field.Tag.Get("toml")
+			if name == "" || name == "-" {
+				continue
+			}
+			names = append(names, name)
+			sectionsOf[name] = append(sectionsOf[name], section)
+			if field.Type.Kind() == reflect.Struct {
+				collect(name, field.Type)
+			}
+		}
+	}
+	collect("", reflect.TypeFor[Config]())
+
+	last := len(key) - 1
+	name := specfile.SuggestKey(key[last], names)
+	switch sections := sectionsOf[name]; {
+	case name == "":
+		return ""
+	case slices.Contains(sections, strings.Join(key[:last], ".")):
+		return fmt.Sprintf(" (did you mean %s?)", name)
+	case sections[0] == "":
+		return fmt.Sprintf(" (did you mean %s at %s?)", name, topOfFile)
+	default:
+		return fmt.Sprintf(" (did you mean %s below [%s]?)", name, strings.Join(sections, "] or ["))
+	}
 }
 
 // Defaults fills the empty fields of c, and makes DataDir, RunDir and Nix.Path absolute. Call it before [Config.Validate].

@@ -107,6 +107,15 @@ func withUnit(value, unit string) string {
 	return ""
 }
 
+// SuggestKey returns the one of keys that an unknown key most likely means, or "". The keys are in snake case.
+func SuggestKey(unknown string, keys []string) string {
+	word, _ := normalizeKey(unknown)
+	if slices.Contains(keys, word) {
+		return word
+	}
+	return nearestKey(word, keys)
+}
+
 // nearestKey returns the key that a word most likely means, or "".
 func nearestKey(word string, keys []string) (nearest string) {
 	if plural := word + "s"; slices.Contains(keys, plural) {

@@ -90,3 +90,13 @@ func TestPlanShowsNoValueThatMayBeAPassword(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestRefusedVMIsShownWithoutItsCopies(t *testing.T) {
+	for refusal, wantCopies := range map[*blixardv1.Error]bool{nil: true, {Message: "no copies"}: false} {
+		change := &rollout.Change{Spec: &blixardv1.VMSpec{Copies: 2}, Outcome: &blixardv1.VMOutcome{Refusal: refusal}}
+		got, _ := describeNew(&rollout.Group{Service: &rollout.Service{}}, []*rollout.Change{change})
+		if strings.Contains(strings.Join(got, ", "), "data on 2 hosts") != wantCopies {
+			t.Errorf("with the refusal %v, the plan has %q", refusal, got)
+		}
+	}
+}

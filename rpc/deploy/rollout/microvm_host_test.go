@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -183,4 +184,10 @@ func TestRehearsalsCanReadTheInternalNetworksOfARecord(t *testing.T) {
 	if got := vmspec.InternalInterfaces(spec, nil); len(got) > 0 {
 		t.Errorf("without a record: got %q", got)
 	}
+}
+
+func TestAdviceOnScratchVolumesNamesTheService(t *testing.T) {
+	p := newFake(t, 3).plan(shop(labelledGuest(nil)), Options{})
+	remedy := text.Sentence(text.DeclareScratchFirst.With("scratch.img"))
+	wantInNotes(t, p.Changes()[0].nameScratchOption(remedy), "blixard.vms.app.scratchVolumes", "!NAME")
 }

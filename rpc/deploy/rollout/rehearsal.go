@@ -38,6 +38,9 @@ func (p *Plan) Rehearse(planVMs func(*blixardv1.PlanVMsRequest) (*blixardv1.Plan
 			return &Error{What: what, Why: refusal.Message, Next: refusal.Advice}
 		case t.verb == submit, t.verb == accept && refusal != nil:
 			t.Outcome = outcome
+			if refusal != nil {
+				refusal.Advice = t.nameScratchOption(refusal.Advice)
+			}
 		}
 	}
 

@@ -13,6 +13,11 @@ import (
 // The cluster finds what ties each VM to its host. Its advice is for a VM that exists, and that no deploy manages. This file
 // adapts the advice to a plan, and lists the VMs that need the same remedy in one note.
 
+// nameScratchOption puts the name of the service into the cluster's advice, because the cluster doesn't know a flake's names.
+func (c *Change) nameScratchOption(remedy string) string {
+	return strings.ReplaceAll(remedy, "blixard.vms.NAME.scratchVolumes", "blixard.vms."+c.group.Name+".scratchVolumes")
+}
+
 // setTies gives each VM its ties, with advice that works before and after the deploy.
 func (p *Plan) setTies(ties []*blixardv1.HostTie) {
 	byName := map[string]*Change{}
@@ -21,6 +26,7 @@ func (p *Plan) setTies(ties []*blixardv1.HostTie) {
 	}
 	for _, tie := range ties {
 		if c := byName[tie.Vm]; c != nil && c.group.Spec != nil {
+			tie.Advice = c.nameScratchOption(tie.Advice)
 			c.Ties = append(c.Ties, tie)
 		}
 	}

@@ -191,3 +191,19 @@ func TestAdviceOnScratchVolumesNamesTheService(t *testing.T) {
 	remedy := text.Sentence(text.DeclareScratchFirst.With("scratch.img"))
 	wantInNotes(t, p.Changes()[0].nameScratchOption(remedy), "blixard.vms.app.scratchVolumes", "!NAME")
 }
+
+func TestNetworkOfAMovedTapNeedsNoNote(t *testing.T) {
+	p := newFake(t, 3).plan(shop(labelledGuest(nil)), Options{})
+	p.cluster.Networks = append(p.cluster.Networks, &blixardv1.Network{Name: "inner"})
+	c := p.Changes()[0]
+	c.Spec.Interfaces = []*blixardv1.NetworkInterface{{Network: "inner"}}
+	notes := func() string {
+		p.Notes = nil
+		p.warnOfSharing(c)
+		return strings.Join(p.Notes, "\n")
+	}
+
+	wantInNotes(t, notes(), "not part of the project")
+	c.Spec.GetFlake().InterfaceChanges = &blixardv1.InterfaceChanges{MovedTaps: []*blixardv1.MovedTap{{Tap: "vm-app", Network: "inner"}}}
+	wantInNotes(t, notes(), "!not part of the project")
+}

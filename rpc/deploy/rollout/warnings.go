@@ -118,12 +118,21 @@ func (p *Plan) warnOfSharing(c *Change) {
 	joined := reject(networks, func(name string) bool { return slices.Contains(networksOf(old), name) })
 	for _, name := range networks {
 		isUsual := name == vmspec.DefaultNetwork && !RunsImages(c.Spec)
-		if network := named(p.cluster.Networks, name); network != nil && !isUsual {
+		network := named(p.cluster.Networks, name)
+
+		// The plan advises the user to create the network of a moved tap outside of the project.
+		isAsAdvised := network.GetProject() == "" && hasMovedTapOn(c.Spec, name)
+		if network != nil && !isUsual && !isAsAdvised {
 			p.reportUse(c, "network", network, slices.Contains(joined, name))
 		}
 	}
 
 	p.warnOfNamesakes(c, joined)
+}
+
+func hasMovedTapOn(spec *blixardv1.VMSpec, network string) bool {
+	moved := spec.GetFlake().GetInterfaceChanges().GetMovedTaps()
+	return slices.ContainsFunc(moved, func(tap *blixardv1.MovedTap) bool { return tap.Network == network })
 }
 
 // reportUse adds a warning if a VM begins to use a resource of another project, or a note if it uses one outside its own.

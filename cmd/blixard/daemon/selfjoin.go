@@ -149,9 +149,9 @@ func (j *selfJoin) handleFailure(err error) {
 	switch detail.Reason {
 	case text.TokenInvalid.Name, text.NameNotInvited.Name, text.NodeExists.Name:
 		// A member without its file system looks like a new machine, and its removal would give up its disks.
-		j.refuse(detail.Message, "if the data of "+name+" are only missing from "+j.d.cfg.DataDir+", mount them and run 'blixard node restart'; "+
-			"if they are gone and 'blixard node list' still shows "+name+", make sure that no other "+
-			"machine is that node, and run 'blixard node remove --lost "+name+"'; then "+inviteAgain)
+		j.refuse(detail.Message, "if the data of "+name+" are only missing from "+j.d.cfg.DataDir+", mount them and run 'blixard node restart'. "+
+			"If they are gone and 'blixard node list' still shows "+name+", make sure that no other "+
+			"machine is that node, and run 'blixard node remove --lost "+name+"'. To join as a new node, "+inviteAgain)
 		j.releaseKey()
 	case text.NodeAddressInUse.Name, text.InvitedAsHost.Name:
 		j.refuse(detail.Message, detail.Advice+"; then "+inviteAgain)

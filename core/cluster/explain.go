@@ -256,7 +256,7 @@ func explainGuestCondition(vm *logv1.VM) string {
 	}
 	isRunning := status.GetBoot() != nil && status.Phase == logv1.Phase_PHASE_RUNNING
 	runsWithMessage := isRunning && status.Message != ""
-	if reason == vocab.DiskMissing || runsWithMessage {
+	if record.IsWait(reason) || runsWithMessage {
 		return "but " + status.Message
 	}
 

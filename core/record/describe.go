@@ -91,7 +91,7 @@ func DescribeStop(status *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedF
 // DescribeCrashLoop returns a message with advice if the VM is in a crash loop, or "".
 func DescribeCrashLoop(vm *logv1.VM) string {
 	st := vm.GetStatus()
-	if st.GetFailures() < CrashLoops || !vm.Run || IsWait(vocab.ReasonOf(st)) {
+	if st.GetFailures() < CrashLoops || !vm.Run {
 		return ""
 	}
 

@@ -188,7 +188,7 @@ func TestRehearsalsCanReadTheInternalNetworksOfARecord(t *testing.T) {
 
 func TestAdviceOnScratchVolumesNamesTheService(t *testing.T) {
 	p := newFake(t, 3).plan(shop(labelledGuest(nil)), Options{})
-	remedy := text.Sentence(text.DeclareScratchFirst.With("scratch.img"))
+	remedy := text.DeclareScratchFirst.With("scratch.img")
 	wantInNotes(t, p.Changes()[0].nameScratchOption(remedy), "blixard.vms.app.scratchVolumes", "!NAME")
 }
 
@@ -196,7 +196,7 @@ func TestNetworkOfAMovedTapNeedsNoNote(t *testing.T) {
 	p := newFake(t, 3).plan(shop(labelledGuest(nil)), Options{})
 	p.cluster.Networks = append(p.cluster.Networks, &blixardv1.Network{Name: "inner"})
 	c := p.Changes()[0]
-	c.Spec.Interfaces = []*blixardv1.NetworkInterface{{Network: "inner"}}
+	c.Spec.Interfaces = []*blixardv1.Interface{{Network: "inner"}}
 	notes := func() string {
 		p.Notes = nil
 		p.warnOfSharing(c)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/proto/advice"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -15,7 +16,7 @@ import (
 
 // nameScratchOption puts the name of the service into the cluster's advice, because the cluster doesn't know a flake's names.
 func (c *Change) nameScratchOption(remedy string) string {
-	return strings.ReplaceAll(remedy, "blixard.vms.NAME.scratchVolumes", "blixard.vms."+c.group.Name+".scratchVolumes")
+	return strings.ReplaceAll(text.Sentence(remedy), "blixard.vms.NAME.scratchVolumes", "blixard.vms."+c.group.Name+".scratchVolumes")
 }
 
 // setTies gives each VM its ties, with advice that works before and after the deploy.

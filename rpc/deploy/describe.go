@@ -268,7 +268,7 @@ func describeCPUsAndMemory(written *blixardv1.VMSpec) string {
 func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string, effect string) {
 	spec := vms[0].Spec
 	size := describeCPUsAndMemory(spec)
-	if spec.Copies > 1 && vms[0].Outcome.GetRefusal() == nil { // the copies may be what is refused
+	if spec.Copies > 1 && !vms[0].Outcome.GetBlockedByCopies() {
 		size += fmt.Sprintf(", data on %d hosts", spec.Copies)
 	}
 

@@ -91,12 +91,12 @@ func TestPlanShowsNoValueThatMayBeAPassword(t *testing.T) {
 	}
 }
 
-func TestRefusedVMIsShownWithoutItsCopies(t *testing.T) {
-	for refusal, wantCopies := range map[*blixardv1.Error]bool{nil: true, {Message: "no copies"}: false} {
-		change := &rollout.Change{Spec: &blixardv1.VMSpec{Copies: 2}, Outcome: &blixardv1.VMOutcome{Refusal: refusal}}
+func TestPlanOmitsCopiesThatAreRefused(t *testing.T) {
+	for _, isRefused := range []bool{false, true} {
+		change := &rollout.Change{Spec: &blixardv1.VMSpec{Copies: 2}, Outcome: &blixardv1.VMOutcome{BlockedByCopies: isRefused}}
 		got, _ := describeNew(&rollout.Group{Service: &rollout.Service{}}, []*rollout.Change{change})
-		if strings.Contains(strings.Join(got, ", "), "data on 2 hosts") != wantCopies {
-			t.Errorf("with the refusal %v, the plan has %q", refusal, got)
+		if strings.Contains(strings.Join(got, ", "), "data on 2 hosts") == isRefused {
+			t.Errorf("refused: %v, but the plan has %q", isRefused, got)
 		}
 	}
 }

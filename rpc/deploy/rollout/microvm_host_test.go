@@ -196,7 +196,7 @@ func TestNetworkOfAMovedTapNeedsNoNote(t *testing.T) {
 	p := newFake(t, 3).plan(shop(labelledGuest(nil)), Options{})
 	p.cluster.Networks = append(p.cluster.Networks, &blixardv1.Network{Name: "inner"})
 	c := p.Changes()[0]
-	c.Spec.Interfaces = []*blixardv1.Interface{{Network: "inner"}}
+	c.Spec.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "inner"}}}
 	notes := func() string {
 		p.Notes = nil
 		p.warnOfSharing(c)

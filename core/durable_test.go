@@ -28,6 +28,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/guest/agent/secrets.go", "renames a file in a guest's memory"},
 	{"vmm/shim/shimproc/share.go", "renames a socket"},
 	{"vmm/storage/blockserver/process.go", "renames a socket, and names its process"},
+	{"vmm/storage/hostfs/copy.go", "overwrites only scratch volumes, which no boot reads again"},
 	{"vmm/storage/disk_watch.go", "tests whether the disk responds, and keeps no data"},
 	{"cmd/blixard/cli/deploy/project/build.go", "writes a temporary Dockerfile"},
 	{"nixflake/eval/cache.go nixflake/eval/query.go", "write a cache whose entries may be lost, and the input of one evaluation"},

@@ -151,7 +151,8 @@ var harmless = map[string]string{
 	"disk list":       "reads", "image upload": "adds an artifact", "image list": "reads",
 	"image pull": "adds an artifact", "image load": "adds an artifact", "image get": "reads", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"node accept-address": "is about networks",
-	"doctor":              "reads", "node profile": "reads", "node restart": "restarts the daemon: see daemons killed", "node stop-vms": "stops VMs: see vm stop",
+	"node blocked":        "reads", "node check-config": "reads", "node unblock": "has no disks",
+	"doctor": "reads", "node profile": "reads", "node restart": "restarts the daemon: see daemons killed", "node stop-vms": "stops VMs: see vm stop",
 	"kernel list": "reads", "kernel use": "changes no VM", "kernel outdated": "reads", "kernel upgrade": "is vm restart",
 	"node stop":      "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
@@ -181,10 +182,11 @@ var harmless = map[string]string{
 var specFields = map[string][]string{
 	"boot": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "second-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
-	"image":  {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
-	"pod":    {"own-disk", "raw-volume"},
-	"copies": {"disk-with-copies", "volume-with-copies"},
-	"shares": {}, // host directories, which Blixard neither creates nor deletes
+	"image":           {"own-disk", "raw-volume"}, // its writable layer, and its VOLUME paths
+	"pod":             {"own-disk", "raw-volume"},
+	"copies":          {"disk-with-copies", "volume-with-copies"},
+	"scratch_volumes": {}, // empty at each boot: see TestScratchVolumeLastsAsLongAsTheMemoryOfItsGuest
+	"shares":          {}, // host directories, which Blixard neither creates nor deletes
 }
 
 // otherFields are the fields of a spec that define no storage.

@@ -29,6 +29,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		"node label": true, "network allow": true, "node accept-address": true, "vm unshare": true, "vm accept-share": true, // take one name, and several values
 		"address create": true, "address update": true, "address delete": true, // need hosts with a LAN
 		"image rm": true, "image delete": true, // print the lines of Docker
+		"node invite":          true, // prints one invitation for all names
 		"cluster accept-disks": true, // needs a restored cluster
 		"kernel upgrade":       true, // needs VMs with outdated kernels
 		"backup delete":        true, // see TestDeletedBackupsFreeTheirSpace

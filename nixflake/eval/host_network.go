@@ -76,7 +76,7 @@ func (h hostLinks) networkOfTap(tap *blixardv1.GuestTap, units []unitDefinition,
 	own := h.settingsOf(tap.Id, tapProperties)
 	network := &blixardv1.TapNetwork{Tap: tap.Id, Link: cmp.Or(tap.Link, own.Bridge)}
 	if network.Link == "" {
-		network.AttachedBy, network.Link = bridgeInUnits(units, tap.Id)
+		network.AttachedBy, network.Link = h.bridgeInUnits(units, tap.Id)
 	}
 
 	// A routed tap has the host as its only neighbour.
@@ -182,10 +182,10 @@ func parseIPv4(texts []string) (prefixes []netip.Prefix) {
 }
 
 // bridgeInUnits returns the first unit whose script attaches a tap, and the bridge.
-func bridgeInUnits(units []unitDefinition, tap string) (unit, bridge string) {
+func (h hostLinks) bridgeInUnits(units []unitDefinition, tap string) (unit, bridge string) {
 	for _, definition := range units {
 		for _, option := range definition.Options {
-			if bridge := bridgeInScript(option.Text, tap); bridge != "" {
+			if bridge := cmp.Or(bridgeInScript(option.Text, tap), h.bridgeInArguments(option.Text, tap)); bridge != "" {
 				return definition.Name, bridge
 			}
 		}
@@ -204,6 +204,24 @@ func bridgeInScript(script, tap string) string {
 		for _, match := range command.FindAllStringSubmatch(quotes.Replace(script), -1) {
 			if mayStandFor(match[command.SubexpIndex("tap")], tap) {
 				return match[command.SubexpIndex("bridge")]
+			}
+		}
+	}
+	return ""
+}
+
+// bridgeInArguments returns a bridge of the host that a command has as the argument before or after a tap, or "". Only those
+// arguments show the purpose of a script that can't be read, as in "/etc/attach vm-app br0".
+func (h hostLinks) bridgeInArguments(script, tap string) string {
+	for line := range strings.Lines(quotes.Replace(script)) {
+		words := strings.Fields(line)
+		i := slices.Index(words, tap)
+		if i < 0 {
+			continue
+		}
+		for _, neighbour := range words[max(i-1, 0):min(i+2, len(words))] {
+			if slices.Contains(h.Bridges, neighbour) {
+				return neighbour
 			}
 		}
 	}

@@ -30,6 +30,9 @@ func (m *machine) describeHosts(queries ...*blixardv1.HostQuery) string {
 		}
 		for _, n := range host.Networks {
 			fmt.Fprintf(&text, "\n%s link=%s internal=%t uplink=%s subnet=%s gateway=%s nat=%t", n.Tap, n.Link, n.Internal, n.Uplink, n.Subnet, n.Gateway, n.Nat)
+			if n.AttachedBy != "" {
+				fmt.Fprintf(&text, "\nattached by %s", n.AttachedBy)
+			}
 		}
 	}
 	return text.String()
@@ -166,6 +169,47 @@ func TestNetworkOfATapIsReadFromItsHost(t *testing.T) {
 		app on b-glob
 		joined link=br0 internal=true uplink= subnet=10.0.0.0/24 gateway=10.0.0.1 nat=true
 		direct link=enp1s0 internal=false uplink=enp1s0 subnet= gateway= nat=false`)
+}
+
+func TestUnitAttachesATapThroughAScriptOutsideOfTheStore(t *testing.T) {
+	m := newMachine(t)
+	m.commitFlake(`nixosConfigurations = builtins.mapAttrs (_: command: {
+		config.microvm.vms = { };
+		config.networking.bridges.inner.interfaces = [ ];
+		config.networking.interfaces.inner.ipv4.addresses = [ { address = "10.9.0.1"; prefixLength = 24; } ];
+		options.systemd.services.definitionsWithLocations = [
+			{ file = "/user.nix"; value.plug = { after = [ "microvm@app.service" ]; serviceConfig.ExecStart = command; }; }
+		];
+	}) {
+		a-tap-first = "bash /etc/plug vm-app inner";
+		b-bridge-first = "/etc/plug 'inner' 'vm-app'";
+		c-other-tap = "/etc/plug vm-app2 inner";
+		d-not-a-bridge = "/etc/plug vm-app up";
+		e-filter = "iptables -A FORWARD -i vm-app -o inner -j DROP";
+		f-two-commands = "ip link show vm-app\ninner --check";
+	};`)
+
+	wantLines(t, m.describeHosts(&blixardv1.HostQuery{Vm: "app", Taps: []*blixardv1.GuestTap{{Id: "vm-app"}}}), `
+		app on a-tap-first
+		unit plug.service [after] []
+		vm-app link=inner internal=true uplink= subnet=10.9.0.0/24 gateway=10.9.0.1 nat=false
+		attached by plug.service
+		app on b-bridge-first
+		unit plug.service [after] []
+		vm-app link=inner internal=true uplink= subnet=10.9.0.0/24 gateway=10.9.0.1 nat=false
+		attached by plug.service
+		app on c-other-tap
+		unit plug.service [after] []
+		vm-app link= internal=false uplink= subnet= gateway= nat=false
+		app on d-not-a-bridge
+		unit plug.service [after] []
+		vm-app link= internal=false uplink= subnet= gateway= nat=false
+		app on e-filter
+		unit plug.service [after] []
+		vm-app link= internal=false uplink= subnet= gateway= nat=false
+		app on f-two-commands
+		unit plug.service [after] []
+		vm-app link= internal=false uplink= subnet= gateway= nat=false`)
 }
 
 func TestHostSelectsTheVMsOfItsAutostart(t *testing.T) {

@@ -33,7 +33,7 @@ func TestPlanReadsTheHostOfANewVM(t *testing.T) {
 		}
 	}
 
-	c.mustPrint([]string{"The host attic can't be evaluated", "a typo"}, "deploy", "-y", flake+"#attic")
+	c.mustPrint([]string{"The configuration attic can't be evaluated", "a typo"}, "deploy", "-y", flake+"#attic")
 	if routine := c.Must("deploy", "--dry-run", flake+"#attic"); strings.Contains(routine, "can't be evaluated") {
 		t.Errorf("the deploy of an existing VM has read its host:\n%s", routine)
 	}

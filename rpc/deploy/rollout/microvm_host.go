@@ -256,9 +256,11 @@ func HostNotes(s *Service, networks []*blixardv1.Network) (notes []string) {
 	return notes
 }
 
+// noteFailureOfHost avoids the word host, because the search for hosts also returns a guest that is too broken to classify.
 func noteFailureOfHost(notes *[]string, host *blixardv1.MicrovmHost) {
 	if host.Error != "" {
-		addOnce(notes, "The host %s can't be evaluated, so this plan may lack units and networks of its VMs: %s.", host.Name, strings.TrimSuffix(host.Error, "."))
+		addOnce(notes, "The configuration %s can't be evaluated, so this plan may lack units and networks that it defines for VMs: %s.",
+			host.Name, strings.TrimSuffix(host.Error, "."))
 	}
 }
 

@@ -207,3 +207,11 @@ func TestNetworkOfAMovedTapNeedsNoNote(t *testing.T) {
 	c.Spec.GetFlake().InterfaceChanges = &blixardv1.InterfaceChanges{MovedTaps: []*blixardv1.MovedTap{{Tap: "vm-app", Network: "inner"}}}
 	wantInNotes(t, notes(), "!not part of the project")
 }
+
+func TestBrokenConfigurationIsNotCalledAHost(t *testing.T) {
+	app := labelledGuest(nil)
+	app.Hosts = []*blixardv1.MicrovmHost{{Vm: "app", Name: "other-guest", Error: "an input is missing"}}
+
+	notes := strings.Join(HostNotes(app, nil), "\n")
+	wantInNotes(t, notes, "other-guest can't be evaluated", "an input is missing", "!host other-guest")
+}

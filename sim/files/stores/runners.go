@@ -289,6 +289,11 @@ func (t *trial) putStrayFile(vm *vm) {
 		return
 	}
 
+	// A failed start may have left a working directory that a power cut removes, with the user's file in it.
+	if vm.host.admin.SyncDir(filepath.Dir(vm.workPath())) != nil {
+		return
+	}
+
 	if data, err := t.createImage(vm.host, vm.imagePath(v), true); err == nil {
 		t.Tracef("a user renames a file with %v to the image %s", data, v.mountName())
 		t.CountEvent("FileRenamedToImage")

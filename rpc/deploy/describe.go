@@ -443,7 +443,7 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	switch {
 	case len(list) > 0:
 		return slices.Compact(list)
-	case c.Down && !c.Updates():
+	case (c.Down || c.HasFailed()) && !c.Updates():
 		return []string{"has failed"}
 	case c.Recreates():
 		return []string{"recreated"}

@@ -45,6 +45,17 @@ func TestPlanShowsANewSystemBesideOtherChanges(t *testing.T) {
 	}
 }
 
+// With --no-boot-check, no VM counts as down, but a deploy still restarts one whose build has failed.
+func TestPlanShowsAFailureWithoutTheBootCheck(t *testing.T) {
+	failed := &blixardv1.VM{Spec: &blixardv1.VMSpec{}, Status: &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_FAILED}}
+	change := &rollout.Change{Before: failed, Spec: failed.Spec, Action: rollout.Restart}
+
+	got := diffVM(&rollout.Group{Service: &rollout.Service{}}, change)
+	if want := []string{"has failed"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // After a rollback of one replica, a deploy changes more in that replica than in the others.
 func TestPlanShowsTheChangesOfEachReplica(t *testing.T) {
 	spec := func(image string, copies uint32) *blixardv1.VMSpec {

@@ -95,6 +95,9 @@ func (c *Change) stops() bool { return c.Restarts() || c.Deletes() }
 // Updates reports whether an existing VM gets a new generation.
 func (c *Change) Updates() bool { return c.Diff >= NewSpec }
 
+// HasFailed reports whether the VM had failed at the time of the plan. Unlike Down, that is also true without the boot check.
+func (c *Change) HasFailed() bool { return hasFailed(c.Before) }
+
 // Amends reports whether the VM gets a change that its guest can't see. A rollback keeps such changes.
 func (c *Change) Amends() bool { return c.Retag || c.Diff == Adjustment }
 

@@ -69,7 +69,7 @@ type nodeCmd struct {
 	Restart nodeRestartCmd `cmd:"" group:"This machine:" help:"Restart the daemon of this machine, to apply its configuration. VMs continue to run."`
 	Stop    nodeStopCmd    `cmd:"" group:"This machine:" help:"Stop the VMs and the daemon of this machine, also for later boots. The data are kept."`
 	StopVMs nodeStopVMsCmd `cmd:"" name:"stop-vms" group:"This machine:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
-	Check   checkConfigCmd `cmd:"" name:"check-config" group:"This machine:" help:"Check the names and values in a configuration file, without starting a node."`
+	Check   checkConfigCmd `cmd:"" name:"check-config" group:"This machine:" help:"Check the names and values in a configuration file."`
 }
 
 // rootCmd is the grammar of the command line, for kong. A command with the tag docker has Docker's exit

@@ -32,7 +32,7 @@ type NodeCmd struct {
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" group:"Rarely needed:" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
 	Accept   nodeAcceptCmd     `cmd:"" name:"accept-address" group:"Rarely needed:" help:"Confirm new addresses of a node, so that all hosts close them to their guests."`
-	Blocked  nodeBlockedCmd    `cmd:"" group:"Rarely needed:" help:"List the services of microvm.nix that take-overs have blocked."`
+	Blocked  nodeBlockedCmd    `cmd:"" group:"Rarely needed:" help:"List the blocked services of microvm.nix."`
 	Unblock  nodeUnblockCmd    `cmd:"" group:"Rarely needed:" help:"Let a service of microvm.nix start again, after the VM that took it over is deleted."`
 	Profile  profileCmd        `cmd:"" group:"Rarely needed:" help:"Save a profile of a node's daemon, for 'go tool pprof'. Only for admins."`
 }

@@ -28,7 +28,7 @@ func TestFailureOfBlixardsModulesIsBlamedOnThem(t *testing.T) {
 		theirs = system typo typo;
 		option = system (vm 1) (vm 1);
 		unsupported = system (vm 1) { config.microvm = (vm 1).config.microvm // { user = "me"; }; };
-		ownAssertion = vm 1 // { extendModules = { modules }: withAssertionIn (toString (builtins.elemAt modules 2)); };
+		ownAssertion = vm 1 // { extendModules = { modules }: withAssertionIn (toString (builtins.elemAt modules (builtins.length modules - 1))); };
 		otherAssertion = system (vm 1) (withAssertionIn "/nixpkgs/module.nix");
 		moduleTheirs = typo // { blixardEmptyGuests = { plain = vm 1; withModules = vm 1; }; };
 	};

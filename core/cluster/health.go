@@ -89,7 +89,8 @@ func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Obse
 // continuesWait reports whether an observed failure only repeats the wait in a status. The host counts from zero after a
 // start has succeeded or a user has stopped the VM, so each wait has one event.
 func continuesWait(status *logv1.VMStatus, observed *logv1.Observation) bool {
-	before, now := status.GetLastFailure(), observed.LastFailure
+	before := status.GetLastFailure()
+	now := observed.LastFailure
 	isSame := before.GetReason() == now.Reason && before.GetMessage() == now.Message
 	return isSame && record.IsWait(vocab.ReasonOf(now)) && status.GetFailures() > 0 && observed.Failures > 1
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// AcceptShare changes no record. Only the host knows the locations, so a VM can be helped at any cluster version.
+// AcceptShare changes no record. Only the host stores the locations, so the call works at any cluster version.
 func (s vmService) AcceptShare(ctx context.Context, req *blixardv1.AcceptShareRequest) (*blixardv1.AcceptShareResponse, error) {
 	view, vm, err := backend.Find(ctx, s.store, req.Name, backend.Linearizable, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
